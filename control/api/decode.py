@@ -226,19 +226,20 @@ class _Decoder:
         For the number 1.1 that was typed as 1.10, ``"1.1"`` would be wrong advice.
         """
         if self.private:
-            return "expected text: put the value in quotes"
+            return "expected a string: put the value in quotes"
         typed = self.typed(f".{path}") if self.typed else str(value) if type(value) is int else None
         if typed is None:
-            return f"expected text, got {describe(value)}; put it in quotes"
+            return f"expected a string, got {describe(value)}; put it in quotes"
         return (
-            f'expected text, got the {"boolean" if isinstance(value, bool) else "number"} {typed}; quote it: "{typed}"'
+            f"expected a string, got the {'boolean' if isinstance(value, bool) else 'number'} {typed}; "
+            f'quote it: "{typed}"'
         )
 
 
 def _text(value: JSON, scalar: str) -> str:
     if isinstance(value, str):
         return value
-    raise ValueError(f"expected text, got {describe(value)}")
+    raise ValueError(f"expected a string, got {describe(value)}")
 
 
 def _boolean(value: JSON, scalar: str) -> bool:
@@ -251,7 +252,7 @@ def _integer(value: JSON, scalar: str) -> int:
     if isinstance(value, float) and value.is_integer():
         value = int(value)
     if isinstance(value, bool) or not isinstance(value, int):
-        raise ValueError(f"expected a whole number, got {describe(value)}")
+        raise ValueError(f"expected an integer, got {describe(value)}")
     limit = 2 ** INT_BITS[scalar]
     if not -limit <= value < limit:
         raise ValueError(f"{value} is out of range: it must be at least {-limit} and at most {limit - 1}")
@@ -266,7 +267,7 @@ def _number(value: JSON, scalar: str) -> float:
 
 def _bytes(value: JSON, scalar: str) -> bytes:
     if not isinstance(value, str):
-        raise ValueError(f"expected base64 text, got {describe(value)}")
+        raise ValueError(f"expected a base64 string, got {describe(value)}")
     try:
         return base64.b64decode("".join(value.split()), validate=True)
     except (binascii.Error, ValueError) as err:

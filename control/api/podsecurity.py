@@ -64,14 +64,14 @@ def standard_of(labels: Mapping[str, str], mode: str) -> Standard:
     return Standard(level if level in LEVELS else "restricted", version if VERSION.fullmatch(version) else "latest")
 
 
-def validate_labels(new: Mapping[str, str], old: Mapping[str, str], faults: Faults) -> None:
+def validate_labels(new: Mapping[str, str], old: Mapping[str, str], errors: Faults) -> None:
     """Report invalid levels and versions, unless the namespace already had them."""
     for mode in MODES:
         level, version = LABEL + mode, f"{LABEL}{mode}-version"
         if level in new and new[level] != old.get(level) and new[level] not in LEVELS:
-            faults.invalid(f"metadata.labels[{level}]", new[level], f"must be one of {', '.join(LEVELS)}")
+            errors.invalid(f"metadata.labels[{level}]", new[level], f"must be one of {', '.join(LEVELS)}")
         if version in new and new[version] != old.get(version) and not VERSION.fullmatch(new[version]):
-            faults.invalid(f"metadata.labels[{version}]", new[version], 'must be "latest" or "v1.x"')
+            errors.invalid(f"metadata.labels[{version}]", new[version], 'must be "latest" or "v1.x"')
 
 
 def violations(spec: core.PodSpec, standard: Standard, annotations: Mapping[str, str]) -> list[str]:

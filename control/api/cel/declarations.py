@@ -89,44 +89,44 @@ def policy_scope(spec: Any, object_: Type = DYN, params: Type = DYN) -> dict[str
     return ADMISSION | {"object": object_, "oldObject": object_} | ({"params": params} if spec.paramKind.kind else {})
 
 
-def with_variables(scope: Scope, variables: Iterable[Any], faults: Faults) -> dict[str, Type]:
+def with_variables(scope: Scope, variables: Iterable[Any], errors: Faults) -> dict[str, Type]:
     """Check the ``variables`` of a policy, and add them to a scope. A variable can refer to earlier ones."""
     types: dict[str, Type] = {}
     scope = {**scope, "variables": Type("kubernetes.variables", fields=types.get)}
     for index, variable in enumerate(variables):
         path = f"spec.variables[{index}].expression"
-        types[variable.Name] = validate_expression(variable.Expression, "variable", scope, path, faults)
+        types[variable.Name] = validate_expression(variable.Expression, "variable", scope, path, errors)
     return scope
 
 
-def validate_expression(text: str, purpose: str, scope: Scope, path: str, faults: Faults) -> Type:
+def validate_expression(text: str, purpose: str, scope: Scope, path: str, errors: Faults) -> Type:
     """Check an expression that has one of the purposes of ``RESULTS``. Returns its type."""
     if purpose == "message":
         scope = {name: type_ for name, type_ in scope.items() if not name.startswith("authorizer")}
-    checked, expected = _try_check(text, scope, path, faults), RESULTS[purpose]
+    checked, expected = _try_check(text, scope, path, errors), RESULTS[purpose]
     if checked is not None and expected and checked.type not in expected:
         description = expected[0] if len(expected) == 1 else f"one of [{' '.join(map(str, expected))}]"
-        faults.invalid(path, text, f"must evaluate to {description} but got {checked.type}")
+        errors.invalid(path, text, f"must evaluate to {description} but got {checked.type}")
     return DYN if checked is None else checked.type
 
 
-def validate_selector(text: str, path: str, faults: Faults) -> None:
+def validate_selector(text: str, path: str, errors: Faults) -> None:
     """Check the expression of a device selector."""
     if len(text.encode()) > SELECTOR_BYTES_MAX:
-        faults.too_long(path, SELECTOR_BYTES_MAX)
-    elif checked := _try_check(text, {"device": DEVICE}, path, faults):
+        errors.too_long(path, SELECTOR_BYTES_MAX)
+    elif checked := _try_check(text, {"device": DEVICE}, path, errors):
         if checked.type != BOOL and not is_dynamic(checked.type):
-            faults.invalid(path, text, f"must evaluate to bool or the unknown type, not {checked.type}")
+            errors.invalid(path, text, f"must evaluate to bool or the unknown type, not {checked.type}")
         elif checked.cost > EXPRESSION_COST_MAX:
-            faults.forbidden(path, "too complex, exceeds cost limit")
+            errors.forbidden(path, "too complex, exceeds cost limit")
 
 
-def _try_check(text: str, scope: Scope, path: str, faults: Faults) -> Checked | None:
+def _try_check(text: str, scope: Scope, path: str, errors: Faults) -> Checked | None:
     if not text.strip():
-        faults.required(path, "expression is not specified")
+        errors.required(path, "expression is not specified")
         return None
     try:
         return check(text, scope)
     except Failed as err:
-        faults.invalid(path, text, f"compilation failed: {err}")
+        errors.invalid(path, text, f"compilation failed: {err}")
         return None

@@ -76,29 +76,29 @@ class _SchemaNode(NamedTuple):
     unordered: str = ""
 
 
-def validate_rules(schema: Schema, path: str, faults: Faults) -> None:
+def validate_rules(schema: Schema, path: str, errors: Faults) -> None:
     """Report the rules of a structural schema that do not compile, or that could cost too much."""
     costs: dict[str, int] = {}
     stack = [_SchemaNode(as_resource(schema), path)]
     while stack:
         node = stack.pop()
         for index, rule in enumerate(node.schema.get(RULES, ())):
-            costs |= _validate_rule(rule, f"{node.path}.{RULES}[{index}]", node, faults)
-        if "default" in node.schema and not faults.causes:
+            costs |= _validate_rule(rule, f"{node.path}.{RULES}[{index}]", node, errors)
+        if "default" in node.schema and not errors.causes:
             default = node.schema["default"]  # a default must satisfy the rules, also as its own previous value
-            check_rules(default, default, node.schema, faults, f"{node.path}.default", ratchets=False)
+            check_rules(default, default, node.schema, errors, f"{node.path}.default", ratchets=False)
         stack += reversed([*_child_nodes(node)])
     for rule_path, cost in costs.items():
         if cost > REQUEST_COST_MAX:
-            faults.forbidden(
+            errors.forbidden(
                 rule_path, _cost_error(f"estimated {rule_path.rpartition('.')[2]} cost", cost / REQUEST_COST_MAX)
             )
     if (total := sum(costs.values())) > SCHEMA_COST_MAX:
         suffix = "for entire OpenAPIv3 schema"
         for rule_path in sorted(costs, key=costs.__getitem__, reverse=True)[:4]:
             if costs[rule_path] >= SCHEMA_COST_MAX // 100:
-                faults.forbidden(rule_path, f"contributed to estimated rule cost total exceeding cost limit {suffix}")
-        faults.forbidden(path, _cost_error(f"{RULES} estimated rule cost total {suffix}", total / SCHEMA_COST_MAX))
+                errors.forbidden(rule_path, f"contributed to estimated rule cost total exceeding cost limit {suffix}")
+        errors.forbidden(path, _cost_error(f"{RULES} estimated rule cost total {suffix}", total / SCHEMA_COST_MAX))
 
 
 def _child_nodes(node: _SchemaNode) -> Iterator[_SchemaNode]:
@@ -110,43 +110,43 @@ def _child_nodes(node: _SchemaNode) -> Iterator[_SchemaNode]:
         yield _SchemaNode(child, f"{node.path}.{step}", count, node.unordered or (node.path if is_unordered else ""))
 
 
-def _validate_rule(rule: Schema, path: str, node: _SchemaNode, faults: Faults) -> dict[str, int]:
+def _validate_rule(rule: Schema, path: str, node: _SchemaNode, errors: Faults) -> dict[str, int]:
     """Returns the estimated costs of the rule's expressions, by their paths."""
     self = type_of(node.schema, "selfType")
     if self is None:
-        faults.invalid(f"{path}.rule", rule["rule"], "a rule needs a schema with a type")
+        errors.invalid(f"{path}.rule", rule["rule"], "a rule needs a schema with a type")
         return {}
     if _field_path(node.schema, rule.get("fieldPath", "")) is None:
-        faults.invalid(f"{path}.fieldPath", rule["fieldPath"], "must be a valid path")
+        errors.invalid(f"{path}.fieldPath", rule["fieldPath"], "must be a valid path")
     variables = {"self": self, "oldSelf": optional_of(self) if rule.get("optionalOldSelf") else self}
-    cost = _estimate(rule["rule"], variables, BOOL, f"{path}.rule", faults)
+    cost = _estimate(rule["rule"], variables, BOOL, f"{path}.rule", errors)
     if cost is None:
         return {}
     count = REQUEST_BYTES_MAX // (bytes_min(node.schema) + 1) if node.copies is None else node.copies
     costs = {f"{path}.rule": cost * count}
     if text := rule.get("messageExpression"):
         message_path = f"{path}.messageExpression"
-        costs[message_path] = _estimate(text, variables, STRING, message_path, faults) or 0
+        costs[message_path] = _estimate(text, variables, STRING, message_path, errors) or 0
     if "oldSelf" not in (_names_in(rule["rule"]) or ()):
         if "optionalOldSelf" in rule:
             detail = "may not be set if oldSelf is not used in rule"
-            faults.invalid(f"{path}.optionalOldSelf", rule["optionalOldSelf"], detail)
+            errors.invalid(f"{path}.optionalOldSelf", rule["optionalOldSelf"], detail)
     elif node.unordered:
         detail = f"oldSelf cannot be used on the uncorrelatable portion of the schema within {node.unordered}"
-        faults.invalid(f"{path}.rule", rule["rule"], detail)
+        errors.invalid(f"{path}.rule", rule["rule"], detail)
     return costs
 
 
-def _estimate(text: str, variables: dict[str, Type], expected: Type, path: str, faults: Faults) -> int | None:
+def _estimate(text: str, variables: dict[str, Type], expected: Type, path: str, errors: Faults) -> int | None:
     """The cost of an expression, or None if it is invalid."""
     field = "" if expected == BOOL else "messageExpression "
     try:
         type_, cost = check(text, variables)
     except Failed as err:
-        faults.invalid(path, text, f"{field}compilation failed: {err}")
+        errors.invalid(path, text, f"{field}compilation failed: {err}")
         return None
     if type_ != expected:
-        faults.invalid(path, text, f"{field or 'cel expression '}must evaluate to a {expected}")
+        errors.invalid(path, text, f"{field or 'cel expression '}must evaluate to a {expected}")
         return None
     return min(cost, 2**64)
 
@@ -176,7 +176,7 @@ class _Value(NamedTuple):
         return is_unchanged(self.new, self.old, self.schema)
 
 
-def check_rules(new: JSON, old: JSON, schema: Schema, faults: Faults, path: str = "", ratchets: bool = True) -> None:
+def check_rules(new: JSON, old: JSON, schema: Schema, errors: Faults, path: str = "", ratchets: bool = True) -> None:
     """Report the rules that an object violates. ``old`` is its previous version, or None.
 
     If ``ratchets``, an unchanged value that violates a rule without ``oldSelf`` causes only a warning.
@@ -186,10 +186,10 @@ def check_rules(new: JSON, old: JSON, schema: Schema, faults: Faults, path: str 
         value = stack.pop()
         for rule in value.schema.get(RULES, ()) if value.new is not None else ():
             try:
-                _check_rule(rule, value, budget, faults, ratchets)
+                _check_rule(rule, value, budget, errors, ratchets)
             except TooCostly as err:
                 detail = f"'{err}': {NO_FURTHER} due to call cost exceeds limit for rule: {_title(rule)}"
-                faults.invalid(value.path, value.schema.get("type", ""), detail)
+                errors.invalid(value.path, value.schema.get("type", ""), detail)
                 return
         stack += reversed([*_child_values(value)])
 
@@ -211,7 +211,7 @@ def _title(rule: Schema) -> str:
     return str(rule.get("message") or rule["rule"]).strip()
 
 
-def _check_rule(rule: Schema, value: _Value, budget: Budget, faults: Faults, ratchets: bool) -> None:
+def _check_rule(rule: Schema, value: _Value, budget: Budget, errors: Faults, ratchets: bool) -> None:
     """Raises CostLimitExceeded."""
     names, old = _names_in(rule["rule"]), value.old
     if rule.get("optionalOldSelf"):
@@ -227,20 +227,20 @@ def _check_rule(rule: Schema, value: _Value, budget: Budget, faults: Faults, rat
     except Failed as err:
         mismatch = f"'{err}': call arguments did not match a supported operator, function or macro signature for"
         detail = mismatch if str(err) == NO_OVERLOAD else f"{err} evaluating"
-        faults.invalid(value.path, value.schema.get("type", ""), f"{detail} rule: {_title(rule)}")
+        errors.invalid(value.path, value.schema.get("type", ""), f"{detail} rule: {_title(rule)}")
         return
     message = message_of(rule.get("messageExpression", ""), variables, budget)
     message = message or f"{'' if rule.get('message') else 'failed rule: '}{_title(rule)}"
     path = (value.path + (_field_path(value.schema, rule.get("fieldPath", "")) or "")).removeprefix(".")
     scalar = value.new if isinstance(value.new, str | int | float) else None
     if ratchets and "oldSelf" not in names and value.is_ratcheted():
-        faults = faults.tolerated
+        errors = errors.tolerated
     match rule.get("reason"):
         case "FieldValueForbidden":
-            faults.forbidden(path, message)
+            errors.forbidden(path, message)
         case "FieldValueRequired":
-            faults.required(path, message)
+            errors.required(path, message)
         case "FieldValueDuplicate":
-            faults.duplicate(path, value.schema.get("type", "") if scalar is None else scalar)
+            errors.duplicate(path, value.schema.get("type", "") if scalar is None else scalar)
         case _:
-            faults.invalid(path, scalar, message)
+            errors.invalid(path, scalar, message)

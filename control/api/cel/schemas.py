@@ -12,9 +12,8 @@ from control.api.cel.library.instants import duration, timestamp
 from control.api.cel.types import BOOL, BYTES, DOUBLE, DURATION, DYN, INT, STRING, TIMESTAMP, Type, list_of, map_of
 from control.api.cel.values import KeyedList, unescaped
 from control.api.custom.correlation import LIST_KEYS, LIST_TYPE
-from control.api.custom.pruning import EMBEDDED
+from control.api.custom.pruning import EMBEDDED, INT_OR_STRING
 from control.api.scalars import JSON
-from control.api.validation.custom import INT_OR_STRING
 
 Schema = Mapping[str, Any]
 

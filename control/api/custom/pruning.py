@@ -10,6 +10,7 @@ from control.api.scalars import JSON
 from protos.k8s.meta_v1_pb2 import ObjectMeta
 
 PRESERVE, EMBEDDED = "x-kubernetes-preserve-unknown-fields", "x-kubernetes-embedded-resource"
+INT_OR_STRING = "x-kubernetes-int-or-string"
 META = ("apiVersion", "kind", "metadata")
 
 

@@ -31,19 +31,19 @@ RULES_SKIPPED = (
 
 def validate(obj: Any, kind: Kind | None = None) -> list[Cause]:
     """Return all errors of ``obj``; empty if it is valid. Its kind is looked up if it is not given."""
-    kind, faults = kind or by_message(obj), Faults()
-    validate_meta(obj.metadata, kind, faults)
-    load(kind.validation)(obj, faults)
+    kind, errors = kind or by_message(obj), Faults()
+    validate_meta(obj.metadata, kind, errors)
+    load(kind.validation)(obj, errors)
     if kind.custom:
-        _check_custom(kind.custom, obj, None, faults)
-    return faults.causes
+        _check_custom(kind.custom, obj, None, errors)
+    return errors.causes
 
 
 def validate_new(obj: Any, kind: Kind) -> list[Cause]:
     """Return all errors of creating ``obj``; includes ``validate(obj)``."""
-    faults = Faults()
-    load(kind.create_validation)(obj, faults)
-    return validate(obj, kind) + faults.causes
+    errors = Faults()
+    load(kind.create_validation)(obj, errors)
+    return validate(obj, kind) + errors.causes
 
 
 def validate_update(new: Any, old: Any, kind: Kind | None = None) -> list[Cause]:
@@ -54,21 +54,21 @@ def validate_update(new: Any, old: Any, kind: Kind | None = None) -> list[Cause]
     kind = kind or by_message(new)
     if kind.custom:
         return _validate_custom_update(new, old, kind, kind.custom).causes
-    faults = Faults()
-    validate_meta_update(new.metadata, old.metadata, faults)
+    errors = Faults()
+    validate_meta_update(new.metadata, old.metadata, errors)
     all_causes = validate(new, kind)
     known = validate(old, kind) if all_causes else []
-    faults.causes += [cause for cause in all_causes if cause not in known]
-    load(kind.update_validation)(new, old, faults)
-    return faults.causes
+    errors.causes += [cause for cause in all_causes if cause not in known]
+    load(kind.update_validation)(new, old, errors)
+    return errors.causes
 
 
 def _validate_custom_update(new: Any, old: Any, kind: Kind, custom: Custom, only_status: bool = False) -> Faults:
-    faults = Faults()
-    validate_meta_update(new.metadata, old.metadata, faults)
-    validate_meta(new.metadata, kind, faults)
-    _check_custom(custom, new, old, faults, only_status)
-    return faults
+    errors = Faults()
+    validate_meta_update(new.metadata, old.metadata, errors)
+    validate_meta(new.metadata, kind, errors)
+    _check_custom(custom, new, old, errors, only_status)
+    return errors
 
 
 def validate_part(
@@ -79,10 +79,10 @@ def validate_part(
     ``warn`` is called for each rule that an unchanged value of a custom object violates.
     """
     if kind.custom:
-        faults = _validate_custom_update(new, old, kind, kind.custom, only_status=subresource == "status")
-        for cause in faults.tolerated.causes:
+        errors = _validate_custom_update(new, old, kind, kind.custom, only_status=subresource == "status")
+        for cause in errors.tolerated.causes:
             warn(f"{cause.field or '<nil>'}: {cause.message}")
-        return faults.causes
+        return errors.causes
     if not subresource or kind.status_is_checked:
         return validate_update(new, old, kind)
     if subresource == "status":
@@ -91,24 +91,24 @@ def validate_part(
         return validate_ephemeral_update(new, old)
     if subresource == "resize":
         return validate_resize_update(new, old)
-    faults = Faults()
+    errors = Faults()
     if subresource == "finalize":
-        validate_finalize_update(new, faults)
-    return faults.causes
+        validate_finalize_update(new, errors)
+    return errors.causes
 
 
 def _validate_status(new: Any, old: Any, kind: Kind) -> list[Cause]:
     """Return all errors in the status and metadata of ``new``. Metadata errors that ``old`` also has are allowed."""
-    faults, known = Faults(), Faults()
-    validate_meta(new.metadata, kind, faults)
-    if faults.causes:
+    errors, known = Faults(), Faults()
+    validate_meta(new.metadata, kind, errors)
+    if errors.causes:
         validate_meta(old.metadata, kind, known)
-        faults.causes = [cause for cause in faults.causes if cause not in known.causes]
-    load(kind.status_validation)(new, old, faults)
-    return faults.causes
+        errors.causes = [cause for cause in errors.causes if cause not in known.causes]
+    load(kind.status_validation)(new, old, errors)
+    return errors.causes
 
 
-def _check_custom(custom: Custom, new: Any, old: Any | None, faults: Faults, only_status: bool = False) -> None:
+def _check_custom(custom: Custom, new: Any, old: Any | None, errors: Faults, only_status: bool = False) -> None:
     """Check a custom object against its schema, then against the schema's CEL rules.
 
     Values that ``old`` also has may be invalid, because ``old`` may have been stored under another schema.
@@ -122,37 +122,37 @@ def _check_custom(custom: Custom, new: Any, old: Any | None, faults: Faults, onl
         causes = _schema_errors(data, schema, before)
         if any(cause.reason == DUPLICATE for cause in _schema_errors(before, custom.schema)):
             causes = [cause for cause in causes if cause.reason != DUPLICATE]
-    faults.causes += causes
+    errors.causes += causes
     if not custom.has_rules:
         return
-    if any(cause.reason in BLOCKING for cause in faults.causes):
-        faults.invalid("<nil>", NULL, RULES_SKIPPED)
+    if any(cause.reason in BLOCKING for cause in errors.causes):
+        errors.invalid("<nil>", NULL, RULES_SKIPPED)
     else:
         from control.api.cel.rules import check_rules
 
-        check_rules(data, before, custom.schema, faults)
+        check_rules(data, before, custom.schema, errors)
 
 
 def _schema_errors(data: JSON, schema: dict[str, Any], old: JSON = ABSENT) -> list[Cause]:
-    faults = Faults()
-    check(data, schema, "", faults, old)
-    return faults.causes
+    errors = Faults()
+    check(data, schema, "", errors, old)
+    return errors.causes
 
 
 def validate_ephemeral_update(new: Any, old: Any) -> list[Cause]:
     """Return all errors in the ephemeral containers that ``new`` adds to the pod ``old``."""
-    faults = Faults()
-    validate_ephemeral_update_of(new, old, faults)
+    errors = Faults()
+    validate_ephemeral_update_of(new, old, errors)
     known = validate(old)
-    return [cause for cause in validate(new) if cause not in known] + faults.causes
+    return [cause for cause in validate(new) if cause not in known] + errors.causes
 
 
 def validate_resize_update(new: Any, old: Any) -> list[Cause]:
     """Return all errors of resizing the containers of the pod ``old`` to the resources in ``new``."""
-    faults = Faults()
-    validate_resize(new, old, faults)
+    errors = Faults()
+    validate_resize(new, old, errors)
     known = validate(old)
-    return faults.causes + [cause for cause in validate(new) if cause not in known]
+    return errors.causes + [cause for cause in validate(new) if cause not in known]
 
 
 __all__ = [

@@ -7,38 +7,38 @@ from control.api.validation.faults import Faults
 from protos.k8s.networking_v1_pb2 import IPAddress, ServiceCIDR
 
 
-def validate_address(address: IPAddress, faults: Faults) -> None:
+def validate_address(address: IPAddress, errors: Faults) -> None:
     """Check the reference to the object that owns the address."""
     parent = address.spec.parentRef
     for name in ("resource", "name"):
         if not getattr(parent, name):
-            faults.required(f"spec.parentRef.{name}")
+            errors.required(f"spec.parentRef.{name}")
     if parent.group:
-        faults.each_invalid("spec.parentRef.group", parent.group, names.dns_subdomain(parent.group))
+        errors.each_invalid("spec.parentRef.group", parent.group, names.dns_subdomain(parent.group))
     for name in ("resource", "name", "namespace"):
         if value := getattr(parent, name):
-            faults.each_invalid(f"spec.parentRef.{name}", value, names.path_segment(value))
+            errors.each_invalid(f"spec.parentRef.{name}", value, names.path_segment(value))
 
 
-def validate_address_update(new: IPAddress, old: IPAddress, faults: Faults) -> None:
+def validate_address_update(new: IPAddress, old: IPAddress, errors: Faults) -> None:
     """``spec.parentRef`` is immutable."""
-    faults.immutable("spec.parentRef", new.spec.parentRef, old.spec.parentRef)
+    errors.immutable("spec.parentRef", new.spec.parentRef, old.spec.parentRef)
 
 
-def validate_range(range_: ServiceCIDR, faults: Faults) -> None:
+def validate_range(range_: ServiceCIDR, errors: Faults) -> None:
     """Check the networks: one, or one of each IP family."""
     cidrs = range_.spec.cidrs
     if not cidrs:
-        faults.required("spec.cidrs", "at least one CIDR required")
+        errors.required("spec.cidrs", "at least one CIDR required")
     if len(cidrs) > 2:
-        faults.too_many("spec.cidrs", len(cidrs), 2)
+        errors.too_many("spec.cidrs", len(cidrs), 2)
     families = []
     for index, text in enumerate(cidrs):
         problems = names.cidr(text) or _not_canonical(text)
-        faults.each_invalid(f"spec.cidrs[{index}]", text, problems)
+        errors.each_invalid(f"spec.cidrs[{index}]", text, problems)
         families += [] if problems else [ipaddress.ip_network(text).version]
     if len(families) != len(set(families)):
-        faults.invalid("spec.cidrs", [*cidrs], "may specify no more than one IP for each IP family, i.e 192.168.0.0/24")
+        errors.invalid("spec.cidrs", [*cidrs], "may specify no more than one IP for each IP family, i.e 192.168.0.0/24")
 
 
 def _not_canonical(text: str) -> list[str]:
@@ -46,6 +46,6 @@ def _not_canonical(text: str) -> list[str]:
     return [] if text == canonical else [f"must be in canonical form ({canonical!r})"]
 
 
-def validate_range_update(new: ServiceCIDR, old: ServiceCIDR, faults: Faults) -> None:
+def validate_range_update(new: ServiceCIDR, old: ServiceCIDR, errors: Faults) -> None:
     """``spec.cidrs`` is immutable, because services use addresses from the range."""
-    faults.immutable("spec.cidrs", [*new.spec.cidrs], [*old.spec.cidrs])
+    errors.immutable("spec.cidrs", [*new.spec.cidrs], [*old.spec.cidrs])

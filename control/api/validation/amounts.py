@@ -27,14 +27,14 @@ QUOTA_RESOURCES = COUNTS | CONTAINER_RESOURCES | POD_RESOURCES | DISK
 """The resources that a quota can limit, besides huge pages and names with a domain or ``count/`` prefix."""
 
 
-def validate_resource(name: str, path: str, purpose: str, faults: Faults) -> None:
+def validate_resource(name: str, path: str, purpose: str, errors: Faults) -> None:
     """Check a resource name for quotas, containers or pods, or for any use if ``purpose`` is empty."""
     problems = names.qualified(name)
     if purpose == "for pods":
         if not problems and "/" not in name and name != "storage" and not is_for_quotas(name):
             problems.append("must be a standard resource type or fully qualified")
         elif not problems and name not in ("cpu", "memory") and not name.startswith(HUGE_PAGES):
-            faults.not_supported(path, name, ("cpu", HUGE_PAGES, "memory"))
+            errors.not_supported(path, name, ("cpu", HUGE_PAGES, "memory"))
     elif "/" in name:
         if purpose == "for containers" and not is_native(name) and not is_extended(name):
             problems.append("doesn't follow extended resource name standard")
@@ -43,33 +43,33 @@ def validate_resource(name: str, path: str, purpose: str, faults: Faults) -> Non
             problems.append("must be a standard resource type or fully qualified")
         if not {"for quota": is_for_quotas, "for containers": _is_for_containers}.get(purpose, bool)(name):
             problems.append(f"must be a standard resource {purpose}")
-    faults.each_invalid(path, name, problems)
+    errors.each_invalid(path, name, problems)
 
 
-def validate_amount(name: str, amount: Quantity, path: str, faults: Faults) -> Fraction:
+def validate_amount(name: str, amount: Quantity, path: str, errors: Faults) -> Fraction:
     """Check that an amount is not negative, and is an integer for an indivisible resource. Returns the value."""
-    value = value_of(amount, path, faults)
+    value = value_of(amount, path, errors)
     if value < 0:
-        faults.invalid(path, amount.string, "must be greater than or equal to 0")
+        errors.invalid(path, amount.string, "must be greater than or equal to 0")
     if value.denominator != 1 and (name in COUNTS or is_extended(name)):
-        faults.invalid(path, amount.string, "must be an integer")
+        errors.invalid(path, amount.string, "must be an integer")
     return value
 
 
-def validate_positive(amount: Quantity, path: str, faults: Faults) -> bool:
+def validate_positive(amount: Quantity, path: str, errors: Faults) -> bool:
     """The amount must be above zero. Returns whether it is."""
-    is_positive = value_of(amount, path, faults) > 0
+    is_positive = value_of(amount, path, errors) > 0
     if not is_positive:
-        faults.invalid(path, amount.string or "0", "must be greater than zero")
+        errors.invalid(path, amount.string or "0", "must be greater than zero")
     return is_positive
 
 
-def value_of(amount: Quantity, path: str, faults: Faults) -> Fraction:
+def value_of(amount: Quantity, path: str, errors: Faults) -> Fraction:
     """The value of a quantity. An invalid one is reported as an error, and counts as 0."""
     try:
         return quantity.parse(amount.string or "0")
     except quantity.QuantityError as err:
-        faults.invalid(path, amount.string, str(err))
+        errors.invalid(path, amount.string, str(err))
         return Fraction(0)
 
 
@@ -103,68 +103,68 @@ def can_be_overcommitted(name: str) -> bool:
 def validate_requirements(
     resources: core.ResourceRequirements,
     path: str,
-    faults: Faults,
+    errors: Faults,
     claims: frozenset[str] = frozenset(),
     purpose: str = "for containers",
 ) -> None:
     """Check names and amounts, and that no request exceeds its limit. ``claims`` are the pod's resource claims."""
     for name, amount in sorted(resources.limits.items()):
         at = f"{path}.limits[{name}]"
-        validate_resource(name, at, purpose, faults)
-        validate_amount(name, amount, at, faults)
-        _validate_pages(name, amount, at, faults)
+        validate_resource(name, at, purpose, errors)
+        validate_amount(name, amount, at, errors)
+        _validate_pages(name, amount, at, errors)
     for name, amount in sorted(resources.requests.items()):
         at = f"{path}.requests[{name}]"
-        validate_resource(name, at, purpose, faults)
-        validate_amount(name, amount, at, faults)
-        _validate_request(name, resources, path, faults)
-        _validate_pages(name, amount, at, faults)
+        validate_resource(name, at, purpose, errors)
+        validate_amount(name, amount, at, errors)
+        _validate_request(name, resources, path, errors)
+        _validate_pages(name, amount, at, errors)
     requested = {*resources.limits, *resources.requests}
     if any(name.startswith(HUGE_PAGES) for name in requested) and not requested & {"cpu", "memory"}:
-        faults.forbidden(path, "HugePages require cpu or memory")
-    _validate_claims(resources.claims, f"{path}.claims", claims, faults)
+        errors.forbidden(path, "HugePages require cpu or memory")
+    _validate_claims(resources.claims, f"{path}.claims", claims, errors)
 
 
-def _validate_request(name: str, resources: core.ResourceRequirements, path: str, faults: Faults) -> None:
+def _validate_request(name: str, resources: core.ResourceRequirements, path: str, errors: Faults) -> None:
     ignored = Faults()
     request, at = resources.requests[name], f"{path}.requests"
     request_value = value_of(request, at, ignored)
     if name not in resources.limits:
         if not can_be_overcommitted(name):
-            faults.required(f"{path}.limits", "Limit must be set for non overcommitable resources")
+            errors.required(f"{path}.limits", "Limit must be set for non overcommitable resources")
         return
     limit = resources.limits[name]
     limit_value = value_of(limit, at, ignored)
     if request_value != limit_value and not can_be_overcommitted(name):
-        faults.invalid(at, request.string, f"must be equal to {name} limit of {limit.string}")
+        errors.invalid(at, request.string, f"must be equal to {name} limit of {limit.string}")
     elif request_value > limit_value:
-        faults.invalid(at, request.string, f"must be less than or equal to {name} limit of {limit.string}")
+        errors.invalid(at, request.string, f"must be less than or equal to {name} limit of {limit.string}")
 
 
-def _validate_pages(name: str, amount: Quantity, path: str, faults: Faults) -> None:
+def _validate_pages(name: str, amount: Quantity, path: str, errors: Faults) -> None:
     """The amount must be a multiple of the huge page size."""
     if not name.startswith(HUGE_PAGES):
         return
     ignored = Faults()
     size = value_of(Quantity(string=name.removeprefix(HUGE_PAGES)), path, ignored)
     if size <= 0 or size.denominator != 1 or value_of(amount, path, ignored) % size:
-        faults.invalid(path, amount.string, f"{amount.string} is not positive integer multiple of {name}")
+        errors.invalid(path, amount.string, f"{amount.string} is not positive integer multiple of {name}")
 
 
-def _validate_claims(claims: Any, path: str, known: frozenset[str], faults: Faults) -> None:
+def _validate_claims(claims: Any, path: str, known: frozenset[str], errors: Faults) -> None:
     seen: set[str] = set()
     for index, claim in enumerate(claims):
         at, key = f"{path}[{index}]", f"{claim.name}/{claim.request}" if claim.request else claim.name
         if not claim.name:
-            faults.required(at)
+            errors.required(at)
             continue
         if claim.request and claim.name not in seen:
-            faults.each_invalid(f"{at}.request", claim.request, names.dns_label(claim.request))
+            errors.each_invalid(f"{at}.request", claim.request, names.dns_label(claim.request))
         if claim.name in seen or key in seen:
-            faults.duplicate(at, claim.name if claim.name in seen else key)
+            errors.duplicate(at, claim.name if claim.name in seen else key)
         elif not claim.request and any(other.startswith(f"{claim.name}/") for other in seen):
-            faults.duplicate(at, claim.name)
+            errors.duplicate(at, claim.name)
         seen.add(key)
         if claim.name not in known:
             suffix = f": {', '.join(sorted(known))}" if known else " which is empty"
-            faults.not_found(at, claim.name, f"must be one of the names in pod.spec.resourceClaims{suffix}")
+            errors.not_found(at, claim.name, f"must be one of the names in pod.spec.resourceClaims{suffix}")

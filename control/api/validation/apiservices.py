@@ -6,25 +6,25 @@ from protos.k8s.apiregistration_v1_pb2 import APIService
 GROUP_PRIORITY_MAX, VERSION_PRIORITY_MAX = 20000, 1000
 
 
-def validate_api_service(service: APIService, faults: Faults) -> None:
+def validate_api_service(service: APIService, errors: Faults) -> None:
     """Check that the name matches the group and version, and check the priorities and the backing service."""
     spec, expected = service.spec, f"{service.spec.version}.{service.spec.group}"
     if service.metadata.name != expected:
-        faults.invalid("metadata.name", service.metadata.name, f'must be `spec.version+"."+spec.group`: {expected!r}')
+        errors.invalid("metadata.name", service.metadata.name, f'must be `spec.version+"."+spec.group`: {expected!r}')
     if not spec.version:
-        faults.required("spec.version")
+        errors.required("spec.version")
     for name, value, maximum in (
         ("groupPriorityMinimum", spec.groupPriorityMinimum, GROUP_PRIORITY_MAX),
         ("versionPriority", spec.versionPriority, VERSION_PRIORITY_MAX),
     ):
         if not 0 < value <= maximum:
-            faults.invalid(f"spec.{name}", value, f"must be positive and at most {maximum}")
+            errors.invalid(f"spec.{name}", value, f"must be positive and at most {maximum}")
     if not spec.HasField("service"):
         if spec.caBundle or spec.insecureSkipTLSVerify:
-            faults.invalid("spec.caBundle", None, "local APIServices may not have a caBundle or skip verification")
+            errors.invalid("spec.caBundle", None, "local APIServices may not have a caBundle or skip verification")
         return
     for name in ("name", "namespace"):
         if not getattr(spec.service, name):
-            faults.required(f"spec.service.{name}")
+            errors.required(f"spec.service.{name}")
     if spec.insecureSkipTLSVerify and spec.caBundle:
-        faults.invalid("spec.insecureSkipTLSVerify", True, "may not be true if caBundle is present")
+        errors.invalid("spec.insecureSkipTLSVerify", True, "may not be true if caBundle is present")

@@ -21,103 +21,103 @@ TARGETS = ("Utilization", "Value", "AverageValue")
 WINDOW_S_MAX, PERIOD_S_MAX = 3600, 1800
 
 
-def validate_autoscaler(scaler: autoscaling.HorizontalPodAutoscaler, faults: Faults) -> None:
+def validate_autoscaler(scaler: autoscaling.HorizontalPodAutoscaler, errors: Faults) -> None:
     """Check the scale target, the replica limits, the metrics and the scaling behavior."""
     spec = scaler.spec
-    faults.at_least("spec.minReplicas", spec.minReplicas, 1)
+    errors.at_least("spec.minReplicas", spec.minReplicas, 1)
     if not spec.maxReplicas:
-        faults.required("spec.maxReplicas", "must be set and greater than 0")
+        errors.required("spec.maxReplicas", "must be set and greater than 0")
     else:
-        faults.at_least("spec.maxReplicas", spec.maxReplicas, 1)
+        errors.at_least("spec.maxReplicas", spec.maxReplicas, 1)
     if spec.maxReplicas < spec.minReplicas:
-        faults.invalid("spec.maxReplicas", spec.maxReplicas, "must be greater than or equal to `minReplicas`")
-    _validate_reference(spec.scaleTargetRef, "spec.scaleTargetRef", faults)
+        errors.invalid("spec.maxReplicas", spec.maxReplicas, "must be greater than or equal to `minReplicas`")
+    _validate_reference(spec.scaleTargetRef, "spec.scaleTargetRef", errors)
     for index, metric in enumerate(spec.metrics):
-        _validate_metric(metric, f"spec.metrics[{index}]", faults)
+        _validate_metric(metric, f"spec.metrics[{index}]", errors)
     for name in ("scaleUp", "scaleDown"):
         if spec.behavior.HasField(name):
-            _validate_scaling(getattr(spec.behavior, name), f"spec.behavior.{name}", faults)
+            _validate_scaling(getattr(spec.behavior, name), f"spec.behavior.{name}", errors)
 
 
-def _validate_reference(reference: autoscaling.CrossVersionObjectReference, path: str, faults: Faults) -> None:
-    validate_named(reference, path, faults)
+def _validate_reference(reference: autoscaling.CrossVersionObjectReference, path: str, errors: Faults) -> None:
+    validate_named(reference, path, errors)
     version = reference.apiVersion
     if version.count("/") > 1:
-        faults.invalid(f"{path}.apiVersion", version, f"unexpected GroupVersion string: {version}")
+        errors.invalid(f"{path}.apiVersion", version, f"unexpected GroupVersion string: {version}")
 
 
-def _validate_metric(metric: autoscaling.MetricSpec, path: str, faults: Faults) -> None:
+def _validate_metric(metric: autoscaling.MetricSpec, path: str, errors: Faults) -> None:
     if not metric.type:
-        faults.required(f"{path}.type", "must specify a metric source type")
+        errors.required(f"{path}.type", "must specify a metric source type")
     if metric.type not in METRICS:
-        faults.not_supported(f"{path}.type", metric.type, METRICS)
+        errors.not_supported(f"{path}.type", metric.type, METRICS)
     present = [name for name in METRICS.values() if metric.HasField(name)]
     for name in present[:1]:
-        _validate_source(name, getattr(metric, name), f"{path}.{name}", faults)
+        _validate_source(name, getattr(metric, name), f"{path}.{name}", errors)
     expected = METRICS.get(metric.type, "")
     if expected and expected not in present:
-        faults.required(f"{path}.{expected}", "must populate information for the given metric source")
+        errors.required(f"{path}.{expected}", "must populate information for the given metric source")
     if not expected:
-        faults.not_supported(f"{path}.type", metric.type, METRICS)
+        errors.not_supported(f"{path}.type", metric.type, METRICS)
     for name in present if len(present) != 1 else ():
         if name != expected:
-            faults.forbidden(f"{path}.{name}", "must populate the given metric source only")
+            errors.forbidden(f"{path}.{name}", "must populate the given metric source only")
 
 
-def _validate_source(name: str, source: Any, path: str, faults: Faults) -> None:
+def _validate_source(name: str, source: Any, path: str, errors: Faults) -> None:
     target = source.target
     if name == "object":
-        _validate_reference(source.describedObject, f"{path}.describedObject", faults)
+        _validate_reference(source.describedObject, f"{path}.describedObject", errors)
     if name in ("object", "external", "pods"):
         metric = source.metric.name
         if not metric:
-            faults.required(f"{path}.metric.name", "must specify a metric name")
+            errors.required(f"{path}.metric.name", "must specify a metric name")
         else:
-            faults.each_invalid(f"{path}.metric.name", metric, names.path_segment(metric))
+            errors.each_invalid(f"{path}.metric.name", metric, names.path_segment(metric))
     elif not source.name:
-        faults.required(f"{path}.name", "must specify a resource name")
+        errors.required(f"{path}.name", "must specify a resource name")
     if name == "containerResource":
-        _validate_container(source, path, faults)
-    _validate_target(target, f"{path}.target", faults)
-    _validate_choice(name, target, f"{path}.target", faults)
+        _validate_container(source, path, errors)
+    _validate_target(target, f"{path}.target", errors)
+    _validate_choice(name, target, f"{path}.target", errors)
 
 
-def _validate_container(source: Any, path: str, faults: Faults) -> None:
+def _validate_container(source: Any, path: str, errors: Faults) -> None:
     if source.name:
-        validate_resource(source.name, f"{path}.name", "for containers", faults)
+        validate_resource(source.name, f"{path}.name", "for containers", errors)
     if not source.container:
-        faults.required(f"{path}.container", "must specify a container")
+        errors.required(f"{path}.container", "must specify a container")
     else:
-        faults.each_invalid(f"{path}.container", source.container, names.dns_label(source.container))
+        errors.each_invalid(f"{path}.container", source.container, names.dns_label(source.container))
 
 
-def _validate_target(target: autoscaling.MetricTarget, path: str, faults: Faults) -> None:
+def _validate_target(target: autoscaling.MetricTarget, path: str, errors: Faults) -> None:
     if not target.type:
-        faults.required(f"{path}.type", "must specify a metric target type")
+        errors.required(f"{path}.type", "must specify a metric target type")
     if target.type not in TARGETS:
-        faults.invalid(f"{path}.type", target.type, "must be either Utilization, Value, or AverageValue")
+        errors.invalid(f"{path}.type", target.type, "must be either Utilization, Value, or AverageValue")
     for name in ("value", "averageValue"):
         if target.HasField(name) and not _is_positive(getattr(target, name).string):
-            faults.invalid(f"{path}.{name}", getattr(target, name), "must be positive")
+            errors.invalid(f"{path}.{name}", getattr(target, name), "must be positive")
     if target.HasField("averageUtilization") and target.averageUtilization < 1:
-        faults.invalid(f"{path}.averageUtilization", target.averageUtilization, "must be greater than 0")
+        errors.invalid(f"{path}.averageUtilization", target.averageUtilization, "must be greater than 0")
 
 
-def _validate_choice(name: str, target: autoscaling.MetricTarget, path: str, faults: Faults) -> None:
+def _validate_choice(name: str, target: autoscaling.MetricTarget, path: str, errors: Faults) -> None:
     """Which values a target must have, and which exclude each other, depends on the kind of metric."""
     value, average, utilization = map(target.HasField, ("value", "averageValue", "averageUtilization"))
     if name == "pods" and not average:
-        faults.required(f"{path}.averageValue", "must specify a positive target averageValue")
+        errors.required(f"{path}.averageValue", "must specify a positive target averageValue")
     if name in ("object", "external") and not value and not average:
         choices = "value or averageValue" if name == "object" else "value for metric or a per-pod target"
-        faults.required(f"{path}.averageValue", f"must set either a target {choices}")
+        errors.required(f"{path}.averageValue", f"must set either a target {choices}")
     if name == "external" and value and average:
-        faults.forbidden(f"{path}.value", "may not set both a target value for metric and a per-pod target")
+        errors.forbidden(f"{path}.value", "may not set both a target value for metric and a per-pod target")
     if name in ("resource", "containerResource"):
         if not utilization and not average:
-            faults.required(f"{path}.averageUtilization", "must set either a target raw value or a target utilization")
+            errors.required(f"{path}.averageUtilization", "must set either a target raw value or a target utilization")
         if utilization and average:
-            faults.forbidden(f"{path}.averageValue", "may not set both a target raw value and a target utilization")
+            errors.forbidden(f"{path}.averageValue", "may not set both a target raw value and a target utilization")
 
 
 def _is_positive(text: str) -> bool:
@@ -127,25 +127,25 @@ def _is_positive(text: str) -> bool:
         return False
 
 
-def _validate_scaling(rules: autoscaling.HPAScalingRules, path: str, faults: Faults) -> None:
+def _validate_scaling(rules: autoscaling.HPAScalingRules, path: str, errors: Faults) -> None:
     window_s = rules.stabilizationWindowSeconds
     if window_s < 0:
-        faults.invalid(f"{path}.stabilizationWindowSeconds", window_s, "must be greater than or equal to zero")
+        errors.invalid(f"{path}.stabilizationWindowSeconds", window_s, "must be greater than or equal to zero")
     if window_s > WINDOW_S_MAX:
         message = f"must be less than or equal to {WINDOW_S_MAX}"
-        faults.invalid(f"{path}.stabilizationWindowSeconds", window_s, message)
+        errors.invalid(f"{path}.stabilizationWindowSeconds", window_s, message)
     if rules.selectPolicy not in ("Disabled", "Max", "Min"):
-        faults.not_supported(f"{path}.selectPolicy", rules.selectPolicy, ("Disabled", "Max", "Min"))
+        errors.not_supported(f"{path}.selectPolicy", rules.selectPolicy, ("Disabled", "Max", "Min"))
     if not rules.policies:
-        faults.required(f"{path}.policies", "must specify at least one Policy")
+        errors.required(f"{path}.policies", "must specify at least one Policy")
     for index, policy in enumerate(rules.policies):
         at = f"{path}.policies[{index}]"
         if policy.type not in ("Percent", "Pods"):
-            faults.not_supported(f"{at}.type", policy.type, ("Percent", "Pods"))
+            errors.not_supported(f"{at}.type", policy.type, ("Percent", "Pods"))
         for name in ("value", "periodSeconds"):
             if getattr(policy, name) <= 0:
-                faults.invalid(f"{at}.{name}", getattr(policy, name), "must be greater than zero")
+                errors.invalid(f"{at}.{name}", getattr(policy, name), "must be greater than zero")
         if policy.periodSeconds > PERIOD_S_MAX:
-            faults.invalid(f"{at}.periodSeconds", policy.periodSeconds, f"must be less than or equal to {PERIOD_S_MAX}")
+            errors.invalid(f"{at}.periodSeconds", policy.periodSeconds, f"must be less than or equal to {PERIOD_S_MAX}")
     if rules.tolerance.string.startswith("-"):
-        faults.invalid(f"{path}.tolerance", rules.tolerance.string, "must be greater than or equal to 0")
+        errors.invalid(f"{path}.tolerance", rules.tolerance.string, "must be greater than or equal to 0")

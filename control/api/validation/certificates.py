@@ -16,54 +16,54 @@ USAGES = (
 LIFE_S_MIN, SIGNER_MAX = 600, 571
 
 
-def validate_request(request: CertificateSigningRequest, faults: Faults) -> None:
+def validate_request(request: CertificateSigningRequest, errors: Faults) -> None:
     """Check the PKCS #10 request, the signer, the usages, and the conditions."""
     spec = request.spec
     if problem := _request_error(spec.request):
-        faults.invalid("spec.request", None, problem)
+        errors.invalid("spec.request", None, problem)
     if not spec.usages:
-        faults.required("spec.usages")
+        errors.required("spec.usages")
     for index, usage in enumerate(spec.usages):
-        faults.one_of(f"spec.usages[{index}]", usage, USAGES)
+        errors.one_of(f"spec.usages[{index}]", usage, USAGES)
         if usage in spec.usages[:index]:
-            faults.duplicate(f"spec.usages[{index}]", usage)
+            errors.duplicate(f"spec.usages[{index}]", usage)
     if not spec.signerName:
-        faults.required("spec.signerName")
+        errors.required("spec.signerName")
     elif len(spec.signerName) > SIGNER_MAX:
-        faults.too_long("spec.signerName", SIGNER_MAX)
+        errors.too_long("spec.signerName", SIGNER_MAX)
     else:
-        faults.each_invalid("spec.signerName", spec.signerName, names.domain_path(spec.signerName))
+        errors.each_invalid("spec.signerName", spec.signerName, names.domain_path(spec.signerName))
     if spec.HasField("expirationSeconds") and spec.expirationSeconds < LIFE_S_MIN:
         message = f"may not specify a duration less than {LIFE_S_MIN} seconds (10 minutes)"
-        faults.invalid("spec.expirationSeconds", spec.expirationSeconds, message)
-    _validate_conditions(request, faults)
+        errors.invalid("spec.expirationSeconds", spec.expirationSeconds, message)
+    _validate_conditions(request, errors)
     if request.status.certificate and not _is_certificate(request.status.certificate):
-        faults.invalid("status.certificate", None, "must contain one or more PEM blocks, all of type CERTIFICATE")
+        errors.invalid("status.certificate", None, "must contain one or more PEM blocks, all of type CERTIFICATE")
 
 
-def _validate_conditions(request: CertificateSigningRequest, faults: Faults) -> None:
+def _validate_conditions(request: CertificateSigningRequest, errors: Faults) -> None:
     seen: set[str] = set()
     for index, condition in enumerate(request.status.conditions):
         path = f"status.conditions[{index}]"
         if not condition.type:
-            faults.required(f"{path}.type")
+            errors.required(f"{path}.type")
         is_decision = condition.type in (APPROVED, DENIED, FAILED)
-        faults.one_of(f"{path}.status", condition.status, ("True",) if is_decision else ("True", "False", "Unknown"))
+        errors.one_of(f"{path}.status", condition.status, ("True",) if is_decision else ("True", "False", "Unknown"))
         if condition.type in seen:
-            faults.duplicate(f"{path}.type", condition.type)
+            errors.duplicate(f"{path}.type", condition.type)
         seen.add(condition.type)
     if {APPROVED, DENIED} <= seen:
-        faults.invalid("status.conditions", None, "Approved and Denied conditions are mutually exclusive")
+        errors.invalid("status.conditions", None, "Approved and Denied conditions are mutually exclusive")
 
 
-def validate_request_update(new: CertificateSigningRequest, old: CertificateSigningRequest, faults: Faults) -> None:
+def validate_request_update(new: CertificateSigningRequest, old: CertificateSigningRequest, errors: Faults) -> None:
     """Decisions and the certificate are final."""
     remaining = {condition.type for condition in new.status.conditions}
     for condition in old.status.conditions:
         if condition.type in (APPROVED, DENIED, FAILED) and condition.type not in remaining:
-            faults.forbidden("status.conditions", f"updates may not remove a condition of type {condition.type}")
+            errors.forbidden("status.conditions", f"updates may not remove a condition of type {condition.type}")
     if old.status.certificate and new.status.certificate != old.status.certificate:
-        faults.forbidden("status.certificate", "updates may not change a certificate that is issued")
+        errors.forbidden("status.certificate", "updates may not change a certificate that is issued")
 
 
 def _request_error(pem: bytes) -> str:

@@ -17,79 +17,79 @@ IN_TEMPLATES = ("annotations", "labels")
 """The metadata that a claim template may set. The rest is derived from the pod's name."""
 
 
-def validate_claim(claim: core.PersistentVolumeClaim, faults: Faults) -> None:
+def validate_claim(claim: core.PersistentVolumeClaim, errors: Faults) -> None:
     """Check everything below ``spec``."""
-    validate_claim_spec(claim.spec, "spec", faults)
+    validate_claim_spec(claim.spec, "spec", errors)
 
 
-def validate_claim_template(template: core.PersistentVolumeClaimTemplate, path: str, faults: Faults) -> None:
+def validate_claim_template(template: core.PersistentVolumeClaimTemplate, path: str, errors: Faults) -> None:
     """Check the claim template of an ephemeral volume."""
-    validate_annotations(template.metadata.annotations, f"{path}.metadata.annotations", faults)
-    validate_labels(template.metadata.labels, f"{path}.metadata.labels", faults)
+    validate_annotations(template.metadata.annotations, f"{path}.metadata.annotations", errors)
+    validate_labels(template.metadata.labels, f"{path}.metadata.labels", errors)
     for field, _ in template.metadata.ListFields():
         if field.name not in IN_TEMPLATES:
-            faults.forbidden(f"{path}.metadata.{field.name}", "cannot be set")
-    validate_claim_spec(template.spec, f"{path}.spec", faults)
+            errors.forbidden(f"{path}.metadata.{field.name}", "cannot be set")
+    validate_claim_spec(template.spec, f"{path}.spec", errors)
 
 
-def validate_claim_spec(spec: core.PersistentVolumeClaimSpec, path: str, faults: Faults) -> None:
+def validate_claim_spec(spec: core.PersistentVolumeClaimSpec, path: str, errors: Faults) -> None:
     """Check the access modes, the selector, the requested size, the classes and the data source."""
     if not spec.accessModes:
-        faults.required(f"{path}.accessModes", "at least 1 access mode is required")
-    validate_selector(spec.selector, f"{path}.selector", faults)
-    validate_modes(spec.accessModes, f"{path}.accessModes", faults)
+        errors.required(f"{path}.accessModes", "at least 1 access mode is required")
+    validate_selector(spec.selector, f"{path}.selector", errors)
+    validate_modes(spec.accessModes, f"{path}.accessModes", errors)
     if "storage" not in spec.resources.requests:
-        faults.required(f"{path}.resources[storage]")
+        errors.required(f"{path}.resources[storage]")
     else:
-        validate_positive(spec.resources.requests["storage"], f"{path}.resources[storage]", faults)
-    validate_class(spec, "storageClassName", path, faults)
+        validate_positive(spec.resources.requests["storage"], f"{path}.resources[storage]", errors)
+    validate_class(spec, "storageClassName", path, errors)
     if spec.HasField("volumeMode") and spec.volumeMode not in VOLUME_MODES:
-        faults.not_supported(f"{path}.volumeMode", spec.volumeMode, VOLUME_MODES)
-    _validate_data(spec, path, faults)
-    validate_class(spec, "volumeAttributesClassName", path, faults)
+        errors.not_supported(f"{path}.volumeMode", spec.volumeMode, VOLUME_MODES)
+    _validate_data(spec, path, errors)
+    validate_class(spec, "volumeAttributesClassName", path, errors)
 
 
-def validate_modes(modes: Sequence[str], path: str, faults: Faults) -> None:
+def validate_modes(modes: Sequence[str], path: str, errors: Faults) -> None:
     """Check each access mode. ReadWriteOncePod excludes the others."""
     for mode in modes:
         if mode not in ACCESS_MODES:
-            faults.not_supported(path, mode, ACCESS_MODES)
+            errors.not_supported(path, mode, ACCESS_MODES)
     if "ReadWriteOncePod" in modes and {*modes} & {*ACCESS_MODES[:-1]}:
-        faults.forbidden(path, "may not use ReadWriteOncePod with other access modes")
+        errors.forbidden(path, "may not use ReadWriteOncePod with other access modes")
 
 
-def validate_class(spec: Any, field: str, path: str, faults: Faults) -> None:
+def validate_class(spec: Any, field: str, path: str, errors: Faults) -> None:
     """Check the name of a class, if there is one."""
     name = getattr(spec, field)
     if name:
-        faults.each_invalid(f"{path}.{field}", name, names.dns_subdomain(name))
+        errors.each_invalid(f"{path}.{field}", name, names.dns_subdomain(name))
 
 
-def _validate_data(spec: core.PersistentVolumeClaimSpec, path: str, faults: Faults) -> None:
+def _validate_data(spec: core.PersistentVolumeClaimSpec, path: str, errors: Faults) -> None:
     """Check ``dataSource`` and ``dataSourceRef``, which must agree."""
     for field in ("dataSource", "dataSourceRef"):
         if spec.HasField(field):
-            _validate_source(getattr(spec, field), f"{path}.{field}", faults)
+            _validate_source(getattr(spec, field), f"{path}.{field}", errors)
     if not spec.HasField("dataSource") or not spec.HasField("dataSourceRef"):
         return
     source, ref, placeholder = spec.dataSource, spec.dataSourceRef, Shown("{}")
     if ref.namespace:
-        faults.invalid(path, placeholder, "may not be specified when dataSourceRef.namespace is specified")
+        errors.invalid(path, placeholder, "may not be specified when dataSourceRef.namespace is specified")
     elif (source.apiGroup, source.kind, source.name) != (ref.apiGroup, ref.kind, ref.name):
-        faults.invalid(path, placeholder, "must match dataSourceRef")
+        errors.invalid(path, placeholder, "must match dataSourceRef")
 
 
-def _validate_source(source: Any, path: str, faults: Faults) -> None:
+def _validate_source(source: Any, path: str, errors: Faults) -> None:
     for field in ("name", "kind"):
         if not getattr(source, field):
-            faults.required(f"{path}.{field}")
+            errors.required(f"{path}.{field}")
     if not source.apiGroup and source.kind != "PersistentVolumeClaim":
-        faults.invalid(path, source.kind, "must be 'PersistentVolumeClaim' when referencing the default apiGroup")
+        errors.invalid(path, source.kind, "must be 'PersistentVolumeClaim' when referencing the default apiGroup")
     if source.apiGroup:
-        faults.each_invalid(f"{path}.apiGroup", source.apiGroup, names.dns_subdomain(source.apiGroup))
+        errors.each_invalid(f"{path}.apiGroup", source.apiGroup, names.dns_subdomain(source.apiGroup))
 
 
-def validate_claim_update(new: core.PersistentVolumeClaim, old: core.PersistentVolumeClaim, faults: Faults) -> None:
+def validate_claim_update(new: core.PersistentVolumeClaim, old: core.PersistentVolumeClaim, errors: Faults) -> None:
     """A bound claim may change its attributes class and size. The volume and storage class can be set if unset."""
     allowed: core.PersistentVolumeClaimSpec = meta.copy_of(old.spec)
     mutable = ["volumeName"] if not old.spec.volumeName else []
@@ -102,9 +102,9 @@ def validate_claim_update(new: core.PersistentVolumeClaim, old: core.PersistentV
         if new.spec.HasField(name):
             setattr(allowed, name, getattr(new.spec, name))
     if not meta.equal(new.spec, allowed):
-        faults.forbidden("spec", FIXED)
+        errors.forbidden("spec", FIXED)
     requested, before = claims.size(new.spec.resources.requests), claims.size(old.spec.resources.requests)
     if requested < before and requested <= claims.size(old.status.capacity):
-        faults.forbidden("spec.resources.requests.storage", "field can not be less than status.capacity")
+        errors.forbidden("spec.resources.requests.storage", "field can not be less than status.capacity")
     modes = [spec.volumeMode if spec.HasField("volumeMode") else NULL for spec in (new.spec, old.spec)]
-    faults.immutable("volumeMode", *modes)
+    errors.immutable("volumeMode", *modes)

@@ -10,73 +10,73 @@ from protos.k8s import coordination_v1_pb2 as coordination
 from protos.k8s import core_v1_pb2 as core
 
 
-def validate_node(node: core.Node, faults: Faults) -> None:
+def validate_node(node: core.Node, errors: Faults) -> None:
     """Check the taints, which must be unique by key and effect, the resources and the address ranges."""
     seen = set()
     for index, taint in enumerate(node.spec.taints):
         path = f"metadata.taints[{index}]"
-        faults.each_invalid(f"{path}.key", taint.key, names.qualified(taint.key))
+        errors.each_invalid(f"{path}.key", taint.key, names.qualified(taint.key))
         problems = names.label_value(taint.value)
         if problems:
-            faults.invalid(f"{path}.value", taint.value, ";".join(problems))
-        faults.one_of(f"{path}.effect", taint.effect, EFFECTS, in_order=True)
+            errors.invalid(f"{path}.value", taint.value, ";".join(problems))
+        errors.one_of(f"{path}.effect", taint.effect, EFFECTS, in_order=True)
         if (taint.key, taint.effect) in seen:
-            faults.duplicate(path, go_form(taint), "taints must be unique by key and effect pair")
+            errors.duplicate(path, go_form(taint), "taints must be unique by key and effect pair")
         seen.add((taint.key, taint.effect))
     for field in ("capacity", "allocatable"):
         for name, amount in sorted(getattr(node.status, field).items()):
-            validate_amount(name, amount, f"status.{field}.{name}", faults)
+            validate_amount(name, amount, f"status.{field}.{name}", errors)
     addresses = [(address.type, address.address) for address in node.status.addresses]
     for index, address in enumerate(node.status.addresses):
         if addresses.index(addresses[index]) < index:
-            faults.duplicate(f"status.addresses[{index}]", go_form(address))
+            errors.duplicate(f"status.addresses[{index}]", go_form(address))
     ranges = [*node.spec.podCIDRs] or [node.spec.podCIDR] * bool(node.spec.podCIDR)
     for index, text in enumerate(ranges):
-        faults.each_invalid(f"spec.podCIDRs[{index}]", text, names.first_cidr(text))
+        errors.each_invalid(f"spec.podCIDRs[{index}]", text, names.first_cidr(text))
     if len({":" in text for text in ranges}) < len(ranges):
-        faults.invalid("spec.podCIDRs", ranges, "may specify no more than one CIDR for each IP family")
+        errors.invalid("spec.podCIDRs", ranges, "may specify no more than one CIDR for each IP family")
 
 
-def validate_node_update(new: core.Node, old: core.Node, faults: Faults) -> None:
+def validate_node_update(new: core.Node, old: core.Node, errors: Faults) -> None:
     """Provider ID and pod address ranges cannot change once they are set. Pods have addresses from these ranges."""
     message = 'node updates may not change {} except from "" to valid'
     before = [*old.spec.podCIDRs] or [old.spec.podCIDR]
     if any(before) and ([*new.spec.podCIDRs] or [new.spec.podCIDR]) != before:
-        faults.forbidden("spec.podCIDRs", message.format("podCIDR"))
+        errors.forbidden("spec.podCIDRs", message.format("podCIDR"))
     if old.spec.providerID and new.spec.providerID != old.spec.providerID:
-        faults.forbidden("spec.providerID", message.format("providerID"))
+        errors.forbidden("spec.providerID", message.format("providerID"))
 
 
-def validate_namespace(namespace: core.Namespace, faults: Faults) -> None:
+def validate_namespace(namespace: core.Namespace, errors: Faults) -> None:
     """Finalizers must be qualified names."""
     for finalizer in namespace.spec.finalizers:
-        _validate_finalizer(finalizer, "spec.finalizers", faults)
+        _validate_finalizer(finalizer, "spec.finalizers", errors)
 
 
-def validate_finalize_update(namespace: core.Namespace, faults: Faults) -> None:
+def validate_finalize_update(namespace: core.Namespace, errors: Faults) -> None:
     """Check the finalizers that remain."""
     for index, finalizer in enumerate(namespace.spec.finalizers):
-        _validate_finalizer(finalizer, f"spec.finalizers[{index}]", faults)
+        _validate_finalizer(finalizer, f"spec.finalizers[{index}]", errors)
 
 
-def _validate_finalizer(finalizer: str, path: str, faults: Faults) -> None:
-    faults.each_invalid(path, finalizer, names.qualified(finalizer))
-    validate_finalizer_domain(finalizer, path, faults)
+def _validate_finalizer(finalizer: str, path: str, errors: Faults) -> None:
+    errors.each_invalid(path, finalizer, names.qualified(finalizer))
+    validate_finalizer_domain(finalizer, path, errors)
 
 
-def validate_lease(lease: coordination.Lease, faults: Faults) -> None:
+def validate_lease(lease: coordination.Lease, errors: Faults) -> None:
     """The duration must be positive, the number of transitions not negative."""
     if lease.spec.HasField("leaseDurationSeconds") and lease.spec.leaseDurationSeconds <= 0:
-        faults.invalid("spec.leaseDurationSeconds", lease.spec.leaseDurationSeconds, "must be greater than 0")
-    faults.at_least("spec.leaseTransitions", lease.spec.leaseTransitions, 0)
+        errors.invalid("spec.leaseDurationSeconds", lease.spec.leaseDurationSeconds, "must be greater than 0")
+    errors.at_least("spec.leaseTransitions", lease.spec.leaseTransitions, 0)
 
 
-def validate_event(event: core.Event, faults: Faults) -> None:
+def validate_event(event: core.Event, errors: Faults) -> None:
     """An event must be in the namespace of its object; if that is cluster-scoped, in ``default`` or ``kube-system``."""
     involved = event.involvedObject
     if involved.namespace and involved.namespace != event.metadata.namespace:
-        faults.invalid("involvedObject.namespace", involved.namespace, "does not match event.namespace")
+        errors.invalid("involvedObject.namespace", involved.namespace, "does not match event.namespace")
     if not involved.namespace and event.metadata.namespace not in ("default", "kube-system"):
-        faults.invalid(
+        errors.invalid(
             "involvedObject.namespace", "", "an event about a cluster-scoped object must be in namespace default"
         )

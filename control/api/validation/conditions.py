@@ -23,49 +23,49 @@ REASON_RULE = names.sentence(
 )
 
 
-def validate_conditions(conditions: Sequence[Condition], faults: Faults, path: str = "status.conditions") -> None:
+def validate_conditions(conditions: Sequence[Condition], errors: Faults, path: str = "status.conditions") -> None:
     """Check standard conditions (``metav1.Condition``). Types must be unique."""
     seen: set[str] = set()
     for index, condition in enumerate(conditions):
         at = f"{path}[{index}]"
         if condition.type in seen:
-            faults.duplicate(f"{at}.type", condition.type)
+            errors.duplicate(f"{at}.type", condition.type)
         seen.add(condition.type)
-        _validate_condition(condition, at, faults)
+        _validate_condition(condition, at, errors)
 
 
-def _validate_condition(condition: Condition, path: str, faults: Faults) -> None:
-    faults.each_invalid(f"{path}.type", condition.type, names.qualified(condition.type))
+def _validate_condition(condition: Condition, path: str, errors: Faults) -> None:
+    errors.each_invalid(f"{path}.type", condition.type, names.qualified(condition.type))
     if condition.status not in STATUSES:
-        faults.not_supported(f"{path}.status", condition.status, STATUSES)
+        errors.not_supported(f"{path}.status", condition.status, STATUSES)
     if condition.observedGeneration < 0:
         message = "must be greater than or equal to zero"
-        faults.invalid(f"{path}.observedGeneration", condition.observedGeneration, message)
+        errors.invalid(f"{path}.observedGeneration", condition.observedGeneration, message)
     if not condition.HasField("lastTransitionTime"):
-        faults.required(f"{path}.lastTransitionTime")
+        errors.required(f"{path}.lastTransitionTime")
     if not condition.reason:
-        faults.required(f"{path}.reason")
+        errors.required(f"{path}.reason")
     elif not re.fullmatch(REASON, condition.reason):
-        faults.invalid(f"{path}.reason", condition.reason, REASON_RULE)
+        errors.invalid(f"{path}.reason", condition.reason, REASON_RULE)
     for name, max_bytes in (("reason", REASON_MAX), ("message", MESSAGE_MAX)):
         if len(getattr(condition, name).encode()) > max_bytes:
-            faults.too_long(f"{path}.{name}", max_bytes)
+            errors.too_long(f"{path}.{name}", max_bytes)
 
 
-def validate_named_conditions(new: Any, old: Any, faults: Faults) -> None:
+def validate_named_conditions(new: Any, old: Any, errors: Faults) -> None:
     """Check that conditions have a unique, non-empty type. For flow schemas and priority levels."""
     seen: set[str] = set()
     for index, condition in enumerate(new.status.conditions):
         path = f"status.conditions[{index}].type"
         if condition.type in seen:
-            faults.duplicate(path, condition.type)
+            errors.duplicate(path, condition.type)
         seen.add(condition.type)
         if not condition.type:
-            faults.required(path)
+            errors.required(path)
 
 
-def validate_condition_statuses(new: Any, old: Any, faults: Faults) -> None:
+def validate_condition_statuses(new: Any, old: Any, errors: Faults) -> None:
     """Check that the status of each condition is True, False or Unknown. For API services."""
     for index, condition in enumerate(new.status.conditions):
         if condition.status not in STATUSES:
-            faults.not_supported(f"status.conditions[{index}].status", condition.status, STATUSES)
+            errors.not_supported(f"status.conditions[{index}].status", condition.status, STATUSES)

@@ -20,38 +20,38 @@ LOGIN = ("username", "password")
 """The keys of basic authentication. At least one is required."""
 
 
-def validate_config_map(config: core.ConfigMap, faults: Faults) -> None:
+def validate_config_map(config: core.ConfigMap, errors: Faults) -> None:
     """Keys must be file names, each in only one of the two maps. All values together have at most 1 MiB."""
     for key in sorted(config.data):
-        faults.each_invalid(f"data[{key}]", key, names.config_key(key))
+        errors.each_invalid(f"data[{key}]", key, names.config_key(key))
         if key in config.binaryData:
-            faults.invalid(f"data[{key}]", key, "duplicate of key present in binaryData")
+            errors.invalid(f"data[{key}]", key, "duplicate of key present in binaryData")
     for key in sorted(config.binaryData):
-        faults.each_invalid(f"binaryData[{key}]", key, names.config_key(key))
+        errors.each_invalid(f"binaryData[{key}]", key, names.config_key(key))
     if sum(len(value.encode()) for value in config.data.values()) + _size(config.binaryData) > SIZE_MAX:
-        faults.too_long("", SIZE_MAX)
+        errors.too_long("", SIZE_MAX)
 
 
-def validate_secret(secret: core.Secret, faults: Faults) -> None:
+def validate_secret(secret: core.Secret, errors: Faults) -> None:
     """Keys must be file names and include those that the type requires. All values together have at most 1 MiB."""
     for key in sorted(secret.data):
-        faults.each_invalid(f"data[{key}]", key, names.config_key(key))
+        errors.each_invalid(f"data[{key}]", key, names.config_key(key))
     if _size(secret.data) > SIZE_MAX:
-        faults.too_long("data", SIZE_MAX)
+        errors.too_long("data", SIZE_MAX)
     for key in REQUIRED_KEYS.get(secret.type, ()):
         if key not in secret.data:
-            faults.required(f"data[{key}]")
+            errors.required(f"data[{key}]")
         elif key in JSON_KEYS and not _is_object(secret.data[key]):
-            faults.invalid(f"data[{key}]", "<secret contents redacted>", "must be a JSON object")
+            errors.invalid(f"data[{key}]", "<secret contents redacted>", "must be a JSON object")
     if secret.type == "kubernetes.io/ssh-auth" and not secret.data.get("ssh-privatekey"):
-        faults.required("data[ssh-privatekey]")
+        errors.required("data[ssh-privatekey]")
     if secret.type == "kubernetes.io/basic-auth" and not any(key in secret.data for key in LOGIN):
         for key in LOGIN:
-            faults.required(f"data[{key}]")
+            errors.required(f"data[{key}]")
     if secret.type == "kubernetes.io/service-account-token":
         name = "kubernetes.io/service-account.name"
         if not secret.metadata.annotations.get(name):
-            faults.required(f"metadata.annotations[{name}]")
+            errors.required(f"metadata.annotations[{name}]")
 
 
 def _is_object(data: bytes) -> bool:
@@ -65,22 +65,22 @@ def _size(data: Any) -> int:
     return sum(map(len, data.values()))
 
 
-def validate_service_account(account: core.ServiceAccount, faults: Faults) -> None:
+def validate_service_account(account: core.ServiceAccount, errors: Faults) -> None:
     """There is nothing to check besides the metadata."""
 
 
-def validate_immutable_update(new: Any, old: Any, faults: Faults) -> None:
+def validate_immutable_update(new: Any, old: Any, errors: Faults) -> None:
     """With ``immutable: true``, neither the data nor this field can change."""
     if not old.immutable:
         return
     if not new.immutable:
-        faults.forbidden("immutable", "field is immutable when `immutable` is set")
+        errors.forbidden("immutable", "field is immutable when `immutable` is set")
     for name in ("data", "binaryData"):
         if name in old.DESCRIPTOR.fields_by_name and getattr(new, name) != getattr(old, name):
-            faults.forbidden(name, "field is immutable when `immutable` is set")
+            errors.forbidden(name, "field is immutable when `immutable` is set")
 
 
-def validate_secret_update(new: core.Secret, old: core.Secret, faults: Faults) -> None:
+def validate_secret_update(new: core.Secret, old: core.Secret, errors: Faults) -> None:
     """The type cannot change."""
-    faults.immutable("type", new.type, old.type)
-    validate_immutable_update(new, old, faults)
+    errors.immutable("type", new.type, old.type)
+    validate_immutable_update(new, old, errors)

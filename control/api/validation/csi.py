@@ -16,47 +16,47 @@ PARAMETERS_MAX, PARAMETERS_BYTES_MAX, MESSAGE_BYTES_MAX = 512, 256 << 10, 1024
 ONE_SOURCE = "must specify exactly one of inlineVolumeSpec and persistentVolumeName"
 
 
-def validate_driver(driver: storage.CSIDriver, faults: Faults) -> None:
+def validate_driver(driver: storage.CSIDriver, errors: Faults) -> None:
     """Check the fsGroup policy, the lifecycle modes and the token requests."""
     spec = driver.spec
-    faults.one_of("spec.fsGroupPolicy", spec.fsGroupPolicy, GROUP_POLICIES, required=False)
+    errors.one_of("spec.fsGroupPolicy", spec.fsGroupPolicy, GROUP_POLICIES, required=False)
     for mode in spec.volumeLifecycleModes:
-        faults.one_of("spec.volumeLifecycleModes", mode, LIFECYCLES)
+        errors.one_of("spec.volumeLifecycleModes", mode, LIFECYCLES)
     audiences: set[str] = set()
     for index, request in enumerate(spec.tokenRequests):
         path = f"spec.tokenRequests[{index}]"
         if request.audience in audiences:
-            faults.duplicate(f"{path}.audience", request.audience)
+            errors.duplicate(f"{path}.audience", request.audience)
         audiences.add(request.audience)
         if request.HasField("expirationSeconds") and not TOKEN_S_MIN <= request.expirationSeconds <= TOKEN_S_MAX:
             message = "may not specify a duration less than 10 minutes or larger than 2^32 seconds"
-            faults.invalid(f"{path}.expirationSeconds", request.expirationSeconds, message)
+            errors.invalid(f"{path}.expirationSeconds", request.expirationSeconds, message)
 
 
-def validate_driver_update(new: storage.CSIDriver, old: storage.CSIDriver, faults: Faults) -> None:
+def validate_driver_update(new: storage.CSIDriver, old: storage.CSIDriver, errors: Faults) -> None:
     """These fields are immutable, because existing volumes rely on them."""
-    faults.immutable("spec.attachRequired", new.spec.attachRequired, old.spec.attachRequired)
+    errors.immutable("spec.attachRequired", new.spec.attachRequired, old.spec.attachRequired)
     modes = [*new.spec.volumeLifecycleModes]
-    faults.immutable("spec.volumeLifecycleModes", modes, [*old.spec.volumeLifecycleModes])
+    errors.immutable("spec.volumeLifecycleModes", modes, [*old.spec.volumeLifecycleModes])
 
 
-def validate_node(node: storage.CSINode, faults: Faults) -> None:
+def validate_node(node: storage.CSINode, errors: Faults) -> None:
     """Check the drivers of a node, each of which has one entry."""
     seen: set[str] = set()
     for index, driver in enumerate(node.spec.drivers):
         path = f"spec.drivers[{index}]"
-        faults.unique_name(f"{path}.name", driver.name, names.dns_subdomain, seen)
+        errors.unique_name(f"{path}.name", driver.name, names.dns_subdomain, seen)
         if not driver.nodeID:
-            faults.required(f"{path}.nodeID")
+            errors.required(f"{path}.nodeID")
         elif len(driver.nodeID) > NODE_ID_MAX:
-            faults.invalid(f"{path}.nodeID", driver.nodeID, f"must be {NODE_ID_MAX} characters or less")
-        faults.at_least(f"{path}.allocatable.count", driver.allocatable.count, 0)
+            errors.invalid(f"{path}.nodeID", driver.nodeID, f"must be {NODE_ID_MAX} characters or less")
+        errors.at_least(f"{path}.allocatable.count", driver.allocatable.count, 0)
         keys: set[str] = set()
         for key in driver.topologyKeys:
-            faults.unique_name(f"{path}.topologyKeys", key, names.qualified, keys)
+            errors.unique_name(f"{path}.topologyKeys", key, names.qualified, keys)
 
 
-def validate_node_update(new: storage.CSINode, old: storage.CSINode, faults: Faults) -> None:
+def validate_node_update(new: storage.CSINode, old: storage.CSINode, errors: Faults) -> None:
     """Drivers can be added and removed, but only ``allocatable`` can change in an existing entry."""
     before = {driver.name: driver for driver in old.spec.drivers}
     for index, driver in enumerate(new.spec.drivers):
@@ -65,69 +65,69 @@ def validate_node_update(new: storage.CSINode, old: storage.CSINode, faults: Fau
             allowed.ClearField("allocatable")
             if driver.HasField("allocatable"):
                 allowed.allocatable.CopyFrom(driver.allocatable)
-            faults.immutable(f"spec.drivers[{index}]", driver, allowed)
+            errors.immutable(f"spec.drivers[{index}]", driver, allowed)
 
 
-def validate_capacity(capacity: storage.CSIStorageCapacity, faults: Faults) -> None:
+def validate_capacity(capacity: storage.CSIStorageCapacity, errors: Faults) -> None:
     """Check the selector of nodes, the class, and the sizes."""
-    validate_selector(capacity.nodeTopology, "nodeTopology", faults)
-    faults.each_invalid("storageClassName", capacity.storageClassName, names.dns_subdomain(capacity.storageClassName))
+    validate_selector(capacity.nodeTopology, "nodeTopology", errors)
+    errors.each_invalid("storageClassName", capacity.storageClassName, names.dns_subdomain(capacity.storageClassName))
     for name in ("capacity", "maximumVolumeSize"):
         if capacity.HasField(name) and quantity.parse(getattr(capacity, name).string or "0") < 0:
-            faults.invalid(name, getattr(capacity, name).string, "must be greater than or equal to 0")
+            errors.invalid(name, getattr(capacity, name).string, "must be greater than or equal to 0")
 
 
-def validate_capacity_update(new: storage.CSIStorageCapacity, old: storage.CSIStorageCapacity, faults: Faults) -> None:
+def validate_capacity_update(new: storage.CSIStorageCapacity, old: storage.CSIStorageCapacity, errors: Faults) -> None:
     """``nodeTopology`` and ``storageClassName`` are immutable."""
     for name in ("nodeTopology", "storageClassName"):
-        faults.immutable(name, getattr(new, name), getattr(old, name))
+        errors.immutable(name, getattr(new, name), getattr(old, name))
 
 
-def validate_attachment(attachment: storage.VolumeAttachment, faults: Faults) -> None:
+def validate_attachment(attachment: storage.VolumeAttachment, errors: Faults) -> None:
     """Check the driver, the volume and the node, and the size of what the driver reports."""
     spec, source = attachment.spec, attachment.spec.source
-    faults.each_invalid("spec.attacher", spec.attacher, names.dns_subdomain(spec.attacher))
+    errors.each_invalid("spec.attacher", spec.attacher, names.dns_subdomain(spec.attacher))
     if source.HasField("persistentVolumeName") and source.HasField("inlineVolumeSpec"):
-        faults.forbidden("spec.source", ONE_SOURCE)
+        errors.forbidden("spec.source", ONE_SOURCE)
     elif source.HasField("persistentVolumeName"):
         name = source.persistentVolumeName
-        faults.each_invalid("spec.source.persistentVolumeName", name, names.dns_subdomain(name))
+        errors.each_invalid("spec.source.persistentVolumeName", name, names.dns_subdomain(name))
     elif not source.HasField("inlineVolumeSpec"):
-        faults.required("spec.source", ONE_SOURCE)
-    faults.each_invalid("spec.nodeName", spec.nodeName, names.dns_subdomain(spec.nodeName))
-    _validate_size(attachment.status.attachmentMetadata, "status.attachmentMetadata", faults)
+        errors.required("spec.source", ONE_SOURCE)
+    errors.each_invalid("spec.nodeName", spec.nodeName, names.dns_subdomain(spec.nodeName))
+    _validate_size(attachment.status.attachmentMetadata, "status.attachmentMetadata", errors)
     for name in ("attachError", "detachError"):
         if len(getattr(attachment.status, name).message.encode()) > MESSAGE_BYTES_MAX:
-            faults.too_long(f"status.{name}.message", MESSAGE_BYTES_MAX)
+            errors.too_long(f"status.{name}.message", MESSAGE_BYTES_MAX)
 
 
-def validate_attachment_update(new: storage.VolumeAttachment, old: storage.VolumeAttachment, faults: Faults) -> None:
+def validate_attachment_update(new: storage.VolumeAttachment, old: storage.VolumeAttachment, errors: Faults) -> None:
     """``spec`` is immutable, because the driver may already be acting on it."""
-    faults.immutable("spec", new.spec, old.spec)
+    errors.immutable("spec", new.spec, old.spec)
 
 
-def validate_attributes_class(class_: storage.VolumeAttributesClass, faults: Faults) -> None:
+def validate_attributes_class(class_: storage.VolumeAttributesClass, errors: Faults) -> None:
     """Check the driver and the parameters. At least one parameter is required."""
     if not class_.driverName:
-        faults.required("driverName")
+        errors.required("driverName")
     else:
-        faults.each_invalid("driverName", class_.driverName, names.qualified(class_.driverName.lower()))
+        errors.each_invalid("driverName", class_.driverName, names.qualified(class_.driverName.lower()))
     if not class_.parameters:
-        faults.required("parameters", "must contain at least one key/value pair")
+        errors.required("parameters", "must contain at least one key/value pair")
     if len(class_.parameters) > PARAMETERS_MAX:
-        faults.too_many("parameters", len(class_.parameters), PARAMETERS_MAX)
-    _validate_size(class_.parameters, "parameters", faults)
+        errors.too_many("parameters", len(class_.parameters), PARAMETERS_MAX)
+    _validate_size(class_.parameters, "parameters", errors)
 
 
 def validate_attributes_class_update(
-    new: storage.VolumeAttributesClass, old: storage.VolumeAttributesClass, faults: Faults
+    new: storage.VolumeAttributesClass, old: storage.VolumeAttributesClass, errors: Faults
 ) -> None:
     """The driver and the parameters are immutable, because claims rely on them."""
     for name in ("driverName", "parameters"):
         if getattr(new, name) != getattr(old, name):
-            faults.forbidden(name, f"updates to {name} are forbidden.")
+            errors.forbidden(name, f"updates to {name} are forbidden.")
 
 
-def _validate_size(values: Mapping[str, str], path: str, faults: Faults) -> None:
+def _validate_size(values: Mapping[str, str], path: str, errors: Faults) -> None:
     if sum(len(key.encode()) + len(value.encode()) for key, value in values.items()) > PARAMETERS_BYTES_MAX:
-        faults.too_long(path, PARAMETERS_BYTES_MAX)
+        errors.too_long(path, PARAMETERS_BYTES_MAX)

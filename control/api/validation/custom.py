@@ -9,28 +9,27 @@ from typing import Any
 
 from control.api import patterns
 from control.api.custom.correlation import ABSENT, LIST_KEYS, LIST_TYPE, is_unchanged, old_items, old_member
+from control.api.custom.pruning import INT_OR_STRING
 from control.api.scalars import JSON, canonical
 from control.api.validation.faults import Faults
 from control.api.validation.formats import has_format
 
-INT_OR_STRING = "x-kubernetes-int-or-string"
 
-
-def check(value: JSON, schema: dict[str, Any], path: str, faults: Faults, old: JSON = ABSENT) -> None:
+def check(value: JSON, schema: dict[str, Any], path: str, errors: Faults, old: JSON = ABSENT) -> None:
     """Report everything in ``value`` that ``schema`` does not allow, except the parts that are the same in ``old``."""
-    if is_unchanged(value, old, schema) or not _check_type(value, schema, path, faults) or value is None:
+    if is_unchanged(value, old, schema) or not _check_type(value, schema, path, errors) or value is None:
         return
     if isinstance(value, str):
-        _check_string(value, schema, path, faults)
+        _check_string(value, schema, path, errors)
     elif isinstance(value, dict):
-        _check_object(value, schema, path, faults, old)
+        _check_object(value, schema, path, errors, old)
     elif isinstance(value, list):
-        _check_list(value, schema, path, faults, old)
+        _check_list(value, schema, path, errors, old)
     elif not isinstance(value, bool):
-        _check_number(value, schema, path, faults)
+        _check_number(value, schema, path, errors)
     if "enum" in schema and not any(_same(value, allowed) for allowed in schema["enum"]):
-        faults.not_supported(path, value, [_text(allowed) for allowed in schema["enum"]], in_order=True)
-    _check_logic(value, schema, path, faults)
+        errors.not_supported(path, value, [_text(allowed) for allowed in schema["enum"]], in_order=True)
+    _check_logic(value, schema, path, errors)
 
 
 def _same(one: JSON, other: JSON) -> bool:
@@ -49,41 +48,41 @@ def _type_of(value: JSON) -> str:
     return names[type(value)]
 
 
-def _check_type(value: JSON, schema: dict[str, Any], path: str, faults: Faults) -> bool:
+def _check_type(value: JSON, schema: dict[str, Any], path: str, errors: Faults) -> bool:
     expected = ["integer", "string"] if schema.get(INT_OR_STRING) else [schema["type"]] if schema.get("type") else []
     actual = _type_of(value)
     is_valid = not expected or actual in expected or (actual == "integer" and "number" in expected)
     if not is_valid and not (value is None and schema.get("nullable")):
         message = f'{path} in body must be of type {",".join(expected)}: "{actual}"'
-        faults.invalid_type(path, actual, message)
+        errors.invalid_type(path, actual, message)
         return False
     return True
 
 
-def _check_string(value: str, schema: dict[str, Any], path: str, faults: Faults) -> None:
+def _check_string(value: str, schema: dict[str, Any], path: str, errors: Faults) -> None:
     if len(value) > schema.get("maxLength", len(value)):
-        faults.too_long(path, schema["maxLength"])
+        errors.too_long(path, schema["maxLength"])
     elif len(value) < schema.get("minLength", 0):
-        faults.invalid(path, value, f"{path} in body should be at least {schema['minLength']} chars long")
+        errors.invalid(path, value, f"{path} in body should be at least {schema['minLength']} chars long")
     elif pattern := schema.get("pattern"):
-        _check_pattern(value, pattern, path, faults)
+        _check_pattern(value, pattern, path, errors)
     if (format_ := schema.get("format")) and not has_format(value, format_):
-        faults.invalid_type(path, value, f"{path} in body must be of type {format_}: {json.dumps(value)}")
+        errors.invalid_type(path, value, f"{path} in body must be of type {format_}: {json.dumps(value)}")
 
 
-def _check_pattern(value: str, pattern: str, path: str, faults: Faults) -> None:
+def _check_pattern(value: str, pattern: str, path: str, errors: Faults) -> None:
     try:
         compiled = patterns.regex(pattern)
     except patterns.PatternError:
         return  # an earlier release stored it; the response has a warning (``Custom.unenforced``)
     try:
         if not patterns.is_found(compiled, value):
-            faults.invalid(path, value, f"{path} in body should match '{pattern}'")
+            errors.invalid(path, value, f"{path} in body should match '{pattern}'")
     except patterns.PatternError as err:
-        faults.invalid(path, None, f"{path} in body cannot be matched: {err}")
+        errors.invalid(path, None, f"{path} in body cannot be matched: {err}")
 
 
-def _check_number(value: float, schema: dict[str, Any], path: str, faults: Faults) -> None:
+def _check_number(value: float, schema: dict[str, Any], path: str, errors: Faults) -> None:
     limits = (
         ("maximum", "exclusiveMaximum", "less than", lambda limit: value > limit),
         ("minimum", "exclusiveMinimum", "greater than", lambda limit: value < limit),
@@ -92,50 +91,50 @@ def _check_number(value: float, schema: dict[str, Any], path: str, faults: Fault
         limit = schema.get(name)
         if limit is not None and (is_over(limit) or (schema.get(exclusive) and value == limit)):
             relation = words if schema.get(exclusive) else f"{words} or equal to"
-            faults.invalid(path, value, f"{path} in body should be {relation} {_text(_plain(limit))}")
+            errors.invalid(path, value, f"{path} in body should be {relation} {_text(_plain(limit))}")
     factor = schema.get("multipleOf")
     if factor and not (value / factor).is_integer():
-        faults.invalid(path, value, f"{path} in body should be a multiple of {_text(_plain(factor))}")
+        errors.invalid(path, value, f"{path} in body should be a multiple of {_text(_plain(factor))}")
 
 
 def _plain(number: float) -> float:
     return int(number) if number == int(number) else number
 
 
-def _check_object(value: dict[str, JSON], schema: dict[str, Any], path: str, faults: Faults, old: JSON) -> None:
+def _check_object(value: dict[str, JSON], schema: dict[str, Any], path: str, errors: Faults, old: JSON) -> None:
     if len(value) < schema.get("minProperties", 0):
         message = f"{path} in body should have at least {schema['minProperties']} properties"
-        faults.invalid(path, len(value), message)
+        errors.invalid(path, len(value), message)
     if len(value) > schema.get("maxProperties", len(value)):
-        faults.too_many(path, len(value), schema["maxProperties"])
+        errors.too_many(path, len(value), schema["maxProperties"])
     properties, others = schema.get("properties", {}), schema.get("additionalProperties")
     for key, item in value.items():
         child = properties.get(key, others)
         if isinstance(child, dict):
-            check(item, child, _join(path, key), faults, old_member(old, key))
+            check(item, child, _join(path, key), errors, old_member(old, key))
         elif child is False:
-            faults.invalid(path, key, f"{path}.{key} in body is a forbidden property")
+            errors.invalid(path, key, f"{path}.{key} in body is a forbidden property")
     for key in schema.get("required", ()):
         if key not in value:
-            faults.required(_join(path, key))
+            errors.required(_join(path, key))
 
 
 def _join(path: str, key: str) -> str:
     return f"{path}.{key}" if path else key
 
 
-def _check_list(value: list[JSON], schema: dict[str, Any], path: str, faults: Faults, old: JSON) -> None:
+def _check_list(value: list[JSON], schema: dict[str, Any], path: str, errors: Faults, old: JSON) -> None:
     if len(value) < schema.get("minItems", 0):
-        faults.invalid(path, len(value), f"{path} in body should have at least {schema['minItems']} items")
+        errors.invalid(path, len(value), f"{path} in body should have at least {schema['minItems']} items")
     if len(value) > schema.get("maxItems", len(value)):
-        faults.too_many(path, len(value), schema["maxItems"])
+        errors.too_many(path, len(value), schema["maxItems"])
     for index, (item, previous) in enumerate(zip(value, old_items(value, old, schema), strict=True)):
-        check(item, schema.get("items", {}), f"{path}[{index}]", faults, previous)
+        check(item, schema.get("items", {}), f"{path}[{index}]", errors, previous)
     seen = set()
     for index, key in _keys(value, schema):
         text = canonical(key)
         if text in seen:
-            faults.duplicate(f"{path}[{index}]", key)
+            errors.duplicate(f"{path}[{index}]", key)
         seen.add(text)
 
 
@@ -149,10 +148,10 @@ def _keys(value: list[JSON], schema: dict[str, Any]) -> Iterator[tuple[int, JSON
             yield index, {key: item[key] for key in keys if key in item}
 
 
-def _check_logic(value: JSON, schema: dict[str, Any], path: str, faults: Faults) -> None:
+def _check_logic(value: JSON, schema: dict[str, Any], path: str, errors: Faults) -> None:
     """Check allOf, anyOf, oneOf and not."""
     for subschema in schema.get("allOf", ()):
-        check(value, subschema, path, faults)
+        check(value, subschema, path, errors)
     for name, message in (("anyOf", "at least one schema (anyOf)"), ("oneOf", "one and only one schema (oneOf). ")):
         if name not in schema:
             continue
@@ -162,14 +161,14 @@ def _check_logic(value: JSON, schema: dict[str, Any], path: str, faults: Faults)
             continue
         if name == "oneOf":
             message += f"Found {valid_count} valid alternatives" if valid_count else "Found none valid"
-        faults.invalid(path, "", f'"{path}" must validate {message}')
+        errors.invalid(path, "", f'"{path}" must validate {message}')
         if not valid_count:
-            faults.causes += min(results, key=lambda result: len(result.causes)).causes
+            errors.causes += min(results, key=lambda result: len(result.causes)).causes
     if "not" in schema and not _collect_errors(value, schema["not"], path).causes:
-        faults.invalid(path, "", f'"{path}" must not validate the schema (not)')
+        errors.invalid(path, "", f'"{path}" must not validate the schema (not)')
 
 
 def _collect_errors(value: JSON, schema: dict[str, Any], path: str) -> Faults:
-    faults = Faults()
-    check(value, schema, path, faults)
-    return faults
+    errors = Faults()
+    check(value, schema, path, errors)
+    return errors

@@ -30,137 +30,137 @@ NEEDED = (
 )
 
 
-def validate_definition(definition: pb.CustomResourceDefinition, faults: Faults) -> None:
+def validate_definition(definition: pb.CustomResourceDefinition, errors: Faults) -> None:
     """Check the names, scope, versions and conversion."""
     spec = definition.spec
     if definition.metadata.name != f"{spec.names.plural}.{spec.group}":
-        faults.invalid("metadata.name", definition.metadata.name, 'must be spec.names.plural+"."+spec.group')
+        errors.invalid("metadata.name", definition.metadata.name, 'must be spec.names.plural+"."+spec.group')
     if not spec.group:
-        faults.required("spec.group")
+        errors.required("spec.group")
     else:
-        faults.each_invalid("spec.group", spec.group, names.dns_subdomain(spec.group))
+        errors.each_invalid("spec.group", spec.group, names.dns_subdomain(spec.group))
         if "." not in spec.group:
-            faults.invalid("spec.group", spec.group, "should be a domain with at least one dot")
+            errors.invalid("spec.group", spec.group, "should be a domain with at least one dot")
     is_protected = f".{spec.group}".endswith(PROTECTED)
     if is_protected and APPROVED not in definition.metadata.annotations:
-        faults.required(f"metadata.annotations[{APPROVED}]", NOT_APPROVED)
-    faults.one_of("spec.scope", spec.scope, ("Cluster", "Namespaced"))
-    _validate_names(spec.names, faults)
-    _validate_versions(definition, faults)
+        errors.required(f"metadata.annotations[{APPROVED}]", NOT_APPROVED)
+    errors.one_of("spec.scope", spec.scope, ("Cluster", "Namespaced"))
+    _validate_names(spec.names, errors)
+    _validate_versions(definition, errors)
     if spec.preserveUnknownFields:
         message = (
             "cannot set to true, set x-kubernetes-preserve-unknown-fields to true in spec.versions[*].schema instead"
         )
-        faults.invalid("spec.preserveUnknownFields", True, message)
-    _validate_conversion(spec.conversion, faults)
+        errors.invalid("spec.preserveUnknownFields", True, message)
+    _validate_conversion(spec.conversion, errors)
 
 
-def _validate_conversion(conversion: pb.CustomResourceConversion, faults: Faults) -> None:
+def _validate_conversion(conversion: pb.CustomResourceConversion, errors: Faults) -> None:
     path, versions = "spec.conversion", conversion.webhook.conversionReviewVersions
-    faults.one_of(f"{path}.strategy", conversion.strategy, ("None", "Webhook"))
+    errors.one_of(f"{path}.strategy", conversion.strategy, ("None", "Webhook"))
     if conversion.strategy != "Webhook":
         if conversion.HasField("webhook"):
-            faults.forbidden(f"{path}.webhook", "should not be set when strategy is not set to Webhook")
+            errors.forbidden(f"{path}.webhook", "should not be set when strategy is not set to Webhook")
         return
     if conversion.webhook.HasField("clientConfig"):
         from control.api.validation.webhooks import validate_client
 
-        validate_client(conversion.webhook.clientConfig, f"{path}.webhookClientConfig", faults)
+        validate_client(conversion.webhook.clientConfig, f"{path}.webhookClientConfig", errors)
     else:
-        faults.required(f"{path}.webhookClientConfig", "required when strategy is set to Webhook")
+        errors.required(f"{path}.webhookClientConfig", "required when strategy is set to Webhook")
     if not versions:
-        faults.required(f"{path}.conversionReviewVersions")
+        errors.required(f"{path}.conversionReviewVersions")
     elif not set(versions) & set(REVIEWS):
         message = f"must include at least one of {', '.join(REVIEWS)}"
-        faults.invalid(f"{path}.conversionReviewVersions", list(versions), message)
+        errors.invalid(f"{path}.conversionReviewVersions", list(versions), message)
 
 
-def _validate_names(crd_names: pb.CustomResourceDefinitionNames, faults: Faults) -> None:
+def _validate_names(crd_names: pb.CustomResourceDefinitionNames, errors: Faults) -> None:
     for name in ("plural", "singular", "kind", "listKind"):
         value, path = getattr(crd_names, name), f"spec.names.{name}"
         if not value:
-            faults.required(path)
+            errors.required(path)
         elif name in ("kind", "listKind"):
             mixed = "may have mixed case, but should otherwise match: "
-            faults.each_invalid(path, value, [mixed + problem for problem in names.dns_1035(value.lower())])
+            errors.each_invalid(path, value, [mixed + problem for problem in names.dns_1035(value.lower())])
         else:
-            faults.each_invalid(path, value, names.dns_1035(value))
+            errors.each_invalid(path, value, names.dns_1035(value))
     if crd_names.kind and crd_names.kind == crd_names.listKind:
-        faults.invalid("spec.names.listKind", crd_names.listKind, "kind and listKind may not be the same")
+        errors.invalid("spec.names.listKind", crd_names.listKind, "kind and listKind may not be the same")
     for name in ("shortNames", "categories"):
         for index, value in enumerate(getattr(crd_names, name)):
-            faults.each_invalid(f"spec.names.{name}[{index}]", value, names.dns_1035(value))
+            errors.each_invalid(f"spec.names.{name}[{index}]", value, names.dns_1035(value))
 
 
-def _validate_versions(definition: pb.CustomResourceDefinition, faults: Faults) -> None:
+def _validate_versions(definition: pb.CustomResourceDefinition, errors: Faults) -> None:
     versions = definition.spec.versions
     version_names, path = [version.name for version in versions], "spec.versions"
     if len(set(version_names)) != len(version_names):
-        faults.invalid(path, version_names, "must contain unique version names")
+        errors.invalid(path, version_names, "must contain unique version names")
     if sum(version.storage for version in versions) != 1:
-        faults.invalid(path, version_names, "must have exactly one version marked as storage version")
+        errors.invalid(path, version_names, "must have exactly one version marked as storage version")
     for index, version in enumerate(versions):
-        _validate_version(version, f"{path}[{index}]", faults)
-    _validate_parts(versions, faults)
+        _validate_version(version, f"{path}[{index}]", errors)
+    _validate_parts(versions, errors)
     for index, name in enumerate(definition.status.storedVersions):
         if name not in version_names:
-            faults.invalid(f"status.storedVersions[{index}]", name, NEEDED.format(name))
+            errors.invalid(f"status.storedVersions[{index}]", name, NEEDED.format(name))
 
 
-def _validate_version(version: pb.CustomResourceDefinitionVersion, path: str, faults: Faults) -> None:
-    faults.each_invalid(f"{path}.name", version.name, names.dns_1035(version.name))
+def _validate_version(version: pb.CustomResourceDefinitionVersion, path: str, errors: Faults) -> None:
+    errors.each_invalid(f"{path}.name", version.name, names.dns_1035(version.name))
     if version.HasField("deprecationWarning") and not version.deprecated:
         message = "can only be set for deprecated versions"
-        faults.invalid(f"{path}.deprecationWarning", version.deprecationWarning, message)
+        errors.invalid(f"{path}.deprecationWarning", version.deprecationWarning, message)
     if not version.schema.HasField("openAPIV3Schema"):
-        faults.required(f"{path}.schema.openAPIV3Schema")
+        errors.required(f"{path}.schema.openAPIV3Schema")
 
 
-def _validate_parts(versions: Sequence[pb.CustomResourceDefinitionVersion], faults: Faults) -> None:
+def _validate_parts(versions: Sequence[pb.CustomResourceDefinitionVersion], errors: Faults) -> None:
     """Check the per-version settings. If all versions have the same value, errors name a field of the spec."""
     for name, (shared, validate) in PARTS.items():
         isolated = [type(version)(**{name: getattr(version, name)}) for version in versions]
         are_equal = all(equal(other, isolated[0]) for other in isolated)
         for index, version in enumerate(versions[:1] if are_equal else versions):
-            validate(version, f"spec.{shared}" if are_equal else f"spec.versions[{index}].{name}", faults)
+            validate(version, f"spec.{shared}" if are_equal else f"spec.versions[{index}].{name}", errors)
 
 
-def _validate_schema(version: pb.CustomResourceDefinitionVersion, path: str, faults: Faults) -> None:
+def _validate_schema(version: pb.CustomResourceDefinitionVersion, path: str, errors: Faults) -> None:
     if not version.schema.HasField("openAPIV3Schema"):
         return
-    schema, path, known = encode(version.schema.openAPIV3Schema), f"{path}.openAPIV3Schema", len(faults.causes)
-    check_schema(schema, path, faults)
-    if len(faults.causes) == known and has_rules(schema):
+    schema, path, known = encode(version.schema.openAPIV3Schema), f"{path}.openAPIV3Schema", len(errors.causes)
+    check_schema(schema, path, errors)
+    if len(errors.causes) == known and has_rules(schema):
         from control.api.cel.rules import validate_rules
 
-        validate_rules(schema, path, faults)
+        validate_rules(schema, path, errors)
 
 
-def _validate_subresources(version: pb.CustomResourceDefinitionVersion, path: str, faults: Faults) -> None:
+def _validate_subresources(version: pb.CustomResourceDefinitionVersion, path: str, errors: Faults) -> None:
     if version.subresources.HasField("scale"):
-        _validate_scale(version.subresources.scale, f"{path}.scale", faults)
+        _validate_scale(version.subresources.scale, f"{path}.scale", errors)
 
 
-def _validate_columns(version: pb.CustomResourceDefinitionVersion, path: str, faults: Faults) -> None:
+def _validate_columns(version: pb.CustomResourceDefinitionVersion, path: str, errors: Faults) -> None:
     for index, column in enumerate(version.additionalPrinterColumns):
-        _validate_column(column, f"{path}[{index}]", faults)
+        _validate_column(column, f"{path}[{index}]", errors)
 
 
-def _validate_selectable(version: pb.CustomResourceDefinitionVersion, path: str, faults: Faults) -> None:
+def _validate_selectable(version: pb.CustomResourceDefinitionVersion, path: str, errors: Faults) -> None:
     for index, field in enumerate(version.selectableFields):
         at = f"{path}[{index}].jsonPath"
-        if not _validate_path(field.jsonPath, at, faults):
+        if not _validate_path(field.jsonPath, at, errors):
             continue
         if field.jsonPath.startswith(".metadata."):
-            faults.invalid(at, field.jsonPath, "must not point to fields in metadata")
+            errors.invalid(at, field.jsonPath, "must not point to fields in metadata")
             continue
         schema = encode(version.schema.openAPIV3Schema)
         for name in field.jsonPath.split(".")[1:]:
             schema = schema.get("properties", {}).get(name, {})
         if not schema:
-            faults.invalid(at, field.jsonPath, "is an invalid path: does not refer to a valid field")
+            errors.invalid(at, field.jsonPath, "is an invalid path: does not refer to a valid field")
         elif schema.get("type") not in SELECTABLE:
-            faults.invalid(at, field.jsonPath, NOT_SELECTABLE)
+            errors.invalid(at, field.jsonPath, NOT_SELECTABLE)
 
 
 PARTS: dict[str, tuple[str, Callable[[Any, str, Faults], None]]] = {
@@ -172,44 +172,44 @@ PARTS: dict[str, tuple[str, Callable[[Any, str, Faults], None]]] = {
 """The per-version settings, each with the spec field where Kubernetes keeps it if all versions have the same value."""
 
 
-def _validate_path(value: str, path: str, faults: Faults) -> bool:
+def _validate_path(value: str, path: str, errors: Faults) -> bool:
     """Check a path such as ``.spec.replicas``. Returns whether it is valid."""
     if not value:
-        faults.required(path)
+        errors.required(path)
     elif not value.startswith("."):
-        faults.invalid(path, value, "must be a simple json path starting with .")
+        errors.invalid(path, value, "must be a simple json path starting with .")
     return value.startswith(".")
 
 
-def _validate_scale(scale: pb.CustomResourceSubresourceScale, path: str, faults: Faults) -> None:
+def _validate_scale(scale: pb.CustomResourceSubresourceScale, path: str, errors: Faults) -> None:
     for name, part in (("specReplicasPath", ".spec"), ("statusReplicasPath", ".status")):
         value = getattr(scale, name)
-        if _validate_path(value, f"{path}.{name}", faults) and not value.startswith(f"{part}."):
-            faults.invalid(f"{path}.{name}", value, f"should be a json path under {part}")
+        if _validate_path(value, f"{path}.{name}", errors) and not value.startswith(f"{part}."):
+            errors.invalid(f"{path}.{name}", value, f"should be a json path under {part}")
     if scale.labelSelectorPath and not scale.labelSelectorPath.startswith((".spec.", ".status.")):
         message = "should be a json path under either .spec or .status"
-        faults.invalid(f"{path}.labelSelectorPath", scale.labelSelectorPath, message)
+        errors.invalid(f"{path}.labelSelectorPath", scale.labelSelectorPath, message)
 
 
-def _validate_column(column: pb.CustomResourceColumnDefinition, path: str, faults: Faults) -> None:
+def _validate_column(column: pb.CustomResourceColumnDefinition, path: str, errors: Faults) -> None:
     if not column.name:
-        faults.required(f"{path}.name")
+        errors.required(f"{path}.name")
     types = f"must be one of {','.join(COLUMN_TYPES)}"
     if not column.type:
-        faults.required(f"{path}.type", types)
+        errors.required(f"{path}.type", types)
     elif column.type not in COLUMN_TYPES:
-        faults.invalid(f"{path}.type", column.type, types)
+        errors.invalid(f"{path}.type", column.type, types)
     if column.format and column.format not in COLUMN_FORMATS:
-        faults.invalid(f"{path}.format", column.format, f"must be one of {','.join(COLUMN_FORMATS)}")
-    _validate_path(column.jsonPath, f"{path}.JSONPath", faults)
+        errors.invalid(f"{path}.format", column.format, f"must be one of {','.join(COLUMN_FORMATS)}")
+    _validate_path(column.jsonPath, f"{path}.JSONPath", errors)
 
 
 def validate_definition_update(
-    new: pb.CustomResourceDefinition, old: pb.CustomResourceDefinition, faults: Faults
+    new: pb.CustomResourceDefinition, old: pb.CustomResourceDefinition, errors: Faults
 ) -> None:
     """Group and plural cannot change, nor can scope and kind once the definition is established."""
-    faults.immutable("spec.group", new.spec.group, old.spec.group)
-    faults.immutable("spec.names.plural", new.spec.names.plural, old.spec.names.plural)
+    errors.immutable("spec.group", new.spec.group, old.spec.group)
+    errors.immutable("spec.names.plural", new.spec.names.plural, old.spec.names.plural)
     if condition_is(old.status.conditions, "Established"):
-        faults.immutable("spec.scope", new.spec.scope, old.spec.scope)
-        faults.immutable("spec.names.kind", new.spec.names.kind, old.spec.names.kind)
+        errors.immutable("spec.scope", new.spec.scope, old.spec.scope)
+        errors.immutable("spec.names.kind", new.spec.names.kind, old.spec.names.kind)

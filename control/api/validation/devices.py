@@ -17,113 +17,113 @@ POOL_MAX = 253
 ONE_PLACE = "exactly one of nodeName, nodeSelector, allNodes and perDeviceNodeSelection is required"
 
 
-def validate_class(class_: resource.DeviceClass, faults: Faults) -> None:
+def validate_class(class_: resource.DeviceClass, errors: Faults) -> None:
     """Check the selectors and the configuration."""
-    _validate_selectors(class_.spec.selectors, "spec.selectors", faults)
-    _validate_configs(class_.spec.config, "spec.config", faults)
+    _validate_selectors(class_.spec.selectors, "spec.selectors", errors)
+    _validate_configs(class_.spec.config, "spec.config", errors)
     name = class_.spec.extendedResourceName
     if name:
-        faults.each_invalid("spec.extendedResourceName", name, names.qualified(name))
+        errors.each_invalid("spec.extendedResourceName", name, names.qualified(name))
 
 
-def validate_claim(claim: resource.ResourceClaim, faults: Faults) -> None:
+def validate_claim(claim: resource.ResourceClaim, errors: Faults) -> None:
     """Check the device requests, the allocation and the reservations."""
-    _validate_device_claim(claim.spec.devices, "spec.devices", faults)
+    _validate_device_claim(claim.spec.devices, "spec.devices", errors)
     status = claim.status
     if status.reservedFor and not status.HasField("allocation"):
-        faults.forbidden("status.reservedFor", "may not be specified when `allocation` is not set")
-    _limit(status.reservedFor, RESERVED_MAX, "status.reservedFor", faults)
+        errors.forbidden("status.reservedFor", "may not be specified when `allocation` is not set")
+    _limit(status.reservedFor, RESERVED_MAX, "status.reservedFor", errors)
     requests = {request.name for request in claim.spec.devices.requests}
     for index, result in enumerate(status.allocation.devices.results):
         path = f"status.allocation.devices.results[{index}]"
         if result.request.partition("/")[0] not in requests:
-            faults.invalid(f"{path}.request", result.request, "must be the name of a request in the claim")
-        _validate_driver(result.driver, f"{path}.driver", faults)
-        faults.each_invalid(f"{path}.device", result.device, names.dns_label(result.device))
+            errors.invalid(f"{path}.request", result.request, "must be the name of a request in the claim")
+        _validate_driver(result.driver, f"{path}.driver", errors)
+        errors.each_invalid(f"{path}.device", result.device, names.dns_label(result.device))
 
 
-def validate_template(template: resource.ResourceClaimTemplate, faults: Faults) -> None:
+def validate_template(template: resource.ResourceClaimTemplate, errors: Faults) -> None:
     """Check the device requests of the template."""
-    _validate_device_claim(template.spec.spec.devices, "spec.spec.devices", faults)
+    _validate_device_claim(template.spec.spec.devices, "spec.spec.devices", errors)
 
 
-def validate_spec_update(new: Any, old: Any, faults: Faults) -> None:
+def validate_spec_update(new: Any, old: Any, errors: Faults) -> None:
     """``spec`` is immutable."""
-    faults.immutable("spec", new.spec, old.spec)
+    errors.immutable("spec", new.spec, old.spec)
 
 
-def _validate_device_claim(claim: resource.DeviceClaim, path: str, faults: Faults) -> None:
-    _limit(claim.requests, LIST_MAX, f"{path}.requests", faults)
+def _validate_device_claim(claim: resource.DeviceClaim, path: str, errors: Faults) -> None:
+    _limit(claim.requests, LIST_MAX, f"{path}.requests", errors)
     seen: set[str] = set()
     for index, request in enumerate(claim.requests):
         at = f"{path}.requests[{index}]"
-        faults.unique_name(f"{at}.name", request.name, names.dns_label, seen)
+        errors.unique_name(f"{at}.name", request.name, names.dns_label, seen)
         if request.HasField("exactly") == bool(request.firstAvailable):
-            faults.required(at, "exactly one of `exactly` or `firstAvailable` is required")
+            errors.required(at, "exactly one of `exactly` or `firstAvailable` is required")
         if request.HasField("exactly"):
-            _validate_request(request.exactly, f"{at}.exactly", faults)
-        _limit(request.firstAvailable, ALTERNATIVES_MAX, f"{at}.firstAvailable", faults)
+            _validate_request(request.exactly, f"{at}.exactly", errors)
+        _limit(request.firstAvailable, ALTERNATIVES_MAX, f"{at}.firstAvailable", errors)
         alternatives: set[str] = set()
         for number, alternative in enumerate(request.firstAvailable):
             subrequest_path = f"{at}.firstAvailable[{number}]"
-            faults.unique_name(f"{subrequest_path}.name", alternative.name, names.dns_label, alternatives)
-            _validate_request(alternative, subrequest_path, faults)
-    _limit(claim.constraints, LIST_MAX, f"{path}.constraints", faults)
+            errors.unique_name(f"{subrequest_path}.name", alternative.name, names.dns_label, alternatives)
+            _validate_request(alternative, subrequest_path, errors)
+    _limit(claim.constraints, LIST_MAX, f"{path}.constraints", errors)
     for index, constraint in enumerate(claim.constraints):
-        _validate_request_names(constraint.requests, claim, f"{path}.constraints[{index}].requests", faults)
+        _validate_request_names(constraint.requests, claim, f"{path}.constraints[{index}].requests", errors)
         if constraint.HasField("matchAttribute") == constraint.HasField("distinctAttribute"):
             message = "exactly one of matchAttribute and distinctAttribute is required"
-            faults.required(f"{path}.constraints[{index}]", message)
-    _validate_configs(claim.config, f"{path}.config", faults)
+            errors.required(f"{path}.constraints[{index}]", message)
+    _validate_configs(claim.config, f"{path}.config", errors)
     for index, config in enumerate(claim.config):
-        _validate_request_names(config.requests, claim, f"{path}.config[{index}].requests", faults)
+        _validate_request_names(config.requests, claim, f"{path}.config[{index}].requests", errors)
 
 
 def _validate_request(
-    request: resource.ExactDeviceRequest | resource.DeviceSubRequest, path: str, faults: Faults
+    request: resource.ExactDeviceRequest | resource.DeviceSubRequest, path: str, errors: Faults
 ) -> None:
     """Check the class, the selectors, the count and the tolerations of a device request."""
     if not request.deviceClassName:
-        faults.required(f"{path}.deviceClassName")
+        errors.required(f"{path}.deviceClassName")
     else:
         problems = names.dns_subdomain(request.deviceClassName)
-        faults.each_invalid(f"{path}.deviceClassName", request.deviceClassName, problems)
-    _validate_selectors(request.selectors, f"{path}.selectors", faults)
-    faults.one_of(f"{path}.allocationMode", request.allocationMode, ("ExactCount", "All"))
+        errors.each_invalid(f"{path}.deviceClassName", request.deviceClassName, problems)
+    _validate_selectors(request.selectors, f"{path}.selectors", errors)
+    errors.one_of(f"{path}.allocationMode", request.allocationMode, ("ExactCount", "All"))
     if request.allocationMode == "All" and request.count:
-        faults.invalid(f"{path}.count", request.count, "must not be specified when allocationMode is 'All'")
+        errors.invalid(f"{path}.count", request.count, "must not be specified when allocationMode is 'All'")
     if request.allocationMode == "ExactCount" and request.count <= 0:
-        faults.invalid(f"{path}.count", request.count, "must be greater than zero")
+        errors.invalid(f"{path}.count", request.count, "must be greater than zero")
     for index, toleration in enumerate(request.tolerations):
         at = f"{path}.tolerations[{index}]"
-        faults.one_of(f"{at}.operator", toleration.operator, ("Equal", "Exists"))
-        faults.one_of(f"{at}.effect", toleration.effect, ("None", "NoSchedule", "NoExecute"), required=False)
+        errors.one_of(f"{at}.operator", toleration.operator, ("Equal", "Exists"))
+        errors.one_of(f"{at}.effect", toleration.effect, ("None", "NoSchedule", "NoExecute"), required=False)
         if toleration.operator == "Exists" and toleration.value:
-            faults.invalid(f"{at}.value", toleration.value, "must be empty for operator `Exists`")
+            errors.invalid(f"{at}.value", toleration.value, "must be empty for operator `Exists`")
 
 
-def _validate_selectors(selectors: Sequence[resource.DeviceSelector], path: str, faults: Faults) -> None:
-    _limit(selectors, LIST_MAX, path, faults)
+def _validate_selectors(selectors: Sequence[resource.DeviceSelector], path: str, errors: Faults) -> None:
+    _limit(selectors, LIST_MAX, path, errors)
     for index, selector in enumerate(selectors):
         from control.api.cel.declarations import validate_selector
 
-        validate_selector(selector.cel.expression, f"{path}[{index}].cel.expression", faults)
+        validate_selector(selector.cel.expression, f"{path}[{index}].cel.expression", errors)
 
 
-def _validate_configs(configs: Sequence[Any], path: str, faults: Faults) -> None:
-    _limit(configs, LIST_MAX, path, faults)
+def _validate_configs(configs: Sequence[Any], path: str, errors: Faults) -> None:
+    _limit(configs, LIST_MAX, path, errors)
     for index, config in enumerate(configs):
         at = f"{path}[{index}].opaque"
         if not config.deviceConfiguration.HasField("opaque"):
-            faults.required(at)
+            errors.required(at)
             continue
         opaque = config.deviceConfiguration.opaque
-        _validate_driver(opaque.driver, f"{at}.driver", faults)
+        _validate_driver(opaque.driver, f"{at}.driver", errors)
         if not opaque.parameters.raw:
-            faults.required(f"{at}.parameters")
+            errors.required(f"{at}.parameters")
 
 
-def _validate_request_names(requests: Iterable[str], claim: resource.DeviceClaim, path: str, faults: Faults) -> None:
+def _validate_request_names(requests: Iterable[str], claim: resource.DeviceClaim, path: str, errors: Faults) -> None:
     """Each name must be that of a request, or ``request/alternative``."""
     known = {request.name for request in claim.requests}
     known |= {
@@ -131,62 +131,62 @@ def _validate_request_names(requests: Iterable[str], claim: resource.DeviceClaim
     }
     for index, name in enumerate(requests):
         if name not in known:
-            faults.invalid(f"{path}[{index}]", name, "must be the name of a request in the claim")
+            errors.invalid(f"{path}[{index}]", name, "must be the name of a request in the claim")
 
 
-def validate_slice(resource_slice: resource.ResourceSlice, faults: Faults) -> None:
+def validate_slice(resource_slice: resource.ResourceSlice, errors: Faults) -> None:
     """Check the driver, the pool, the node selection, and each device."""
     spec = resource_slice.spec
-    _validate_driver(spec.driver, "spec.driver", faults)
+    _validate_driver(spec.driver, "spec.driver", errors)
     if not spec.pool.name:
-        faults.required("spec.pool.name")
+        errors.required("spec.pool.name")
     elif len(spec.pool.name) > POOL_MAX:
-        faults.too_long("spec.pool.name", POOL_MAX)
+        errors.too_long("spec.pool.name", POOL_MAX)
     else:
         for part in spec.pool.name.split("/"):
-            faults.each_invalid("spec.pool.name", spec.pool.name, names.dns_subdomain(part))
-    faults.at_least("spec.pool.generation", spec.pool.generation, 0)
-    faults.at_least("spec.pool.resourceSliceCount", spec.pool.resourceSliceCount, 1)
+            errors.each_invalid("spec.pool.name", spec.pool.name, names.dns_subdomain(part))
+    errors.at_least("spec.pool.generation", spec.pool.generation, 0)
+    errors.at_least("spec.pool.resourceSliceCount", spec.pool.resourceSliceCount, 1)
     selections = (spec.nodeName, spec.HasField("nodeSelector"), spec.allNodes, spec.perDeviceNodeSelection)
     if sum(map(bool, selections)) != 1:
-        faults.invalid("spec", None, ONE_PLACE)
+        errors.invalid("spec", None, ONE_PLACE)
     if spec.nodeName:
-        faults.each_invalid("spec.nodeName", spec.nodeName, names.dns_subdomain(spec.nodeName))
+        errors.each_invalid("spec.nodeName", spec.nodeName, names.dns_subdomain(spec.nodeName))
     if spec.HasField("nodeSelector"):
-        validate_node_selector(spec.nodeSelector, "spec.nodeSelector", faults)
-    _limit(spec.devices, DEVICES_MAX, "spec.devices", faults)
+        validate_node_selector(spec.nodeSelector, "spec.nodeSelector", errors)
+    _limit(spec.devices, DEVICES_MAX, "spec.devices", errors)
     seen: set[str] = set()
     for index, device in enumerate(spec.devices):
-        faults.unique_name(f"spec.devices[{index}].name", device.name, names.dns_label, seen)
-        _validate_device(device, f"spec.devices[{index}]", faults)
+        errors.unique_name(f"spec.devices[{index}].name", device.name, names.dns_label, seen)
+        _validate_device(device, f"spec.devices[{index}]", errors)
 
 
-def _validate_device(device: resource.Device, path: str, faults: Faults) -> None:
+def _validate_device(device: resource.Device, path: str, errors: Faults) -> None:
     if len(device.attributes) + len(device.capacity) > ATTRIBUTES_MAX:
-        faults.invalid(path, None, f"may have at most {ATTRIBUTES_MAX} attributes and capacities together")
+        errors.invalid(path, None, f"may have at most {ATTRIBUTES_MAX} attributes and capacities together")
     for name, attribute in device.attributes.items():
         if len(attribute.ListFields()) != 1:
-            faults.required(f"{path}.attributes[{name}]", "exactly one value must be specified")
+            errors.required(f"{path}.attributes[{name}]", "exactly one value must be specified")
     for index, taint in enumerate(device.taints):
         at = f"{path}.taints[{index}]"
-        faults.each_invalid(f"{at}.key", taint.key, names.qualified(taint.key))
-        faults.one_of(f"{at}.effect", taint.effect, ("None", "NoSchedule", "NoExecute"))
+        errors.each_invalid(f"{at}.key", taint.key, names.qualified(taint.key))
+        errors.one_of(f"{at}.effect", taint.effect, ("None", "NoSchedule", "NoExecute"))
 
 
-def validate_slice_update(new: resource.ResourceSlice, old: resource.ResourceSlice, faults: Faults) -> None:
+def validate_slice_update(new: resource.ResourceSlice, old: resource.ResourceSlice, errors: Faults) -> None:
     """``spec.driver``, ``spec.nodeName`` and ``spec.pool.name`` are immutable."""
-    faults.immutable("spec.driver", new.spec.driver, old.spec.driver)
-    faults.immutable("spec.pool.name", new.spec.pool.name, old.spec.pool.name)
-    faults.immutable("spec.nodeName", new.spec.nodeName, old.spec.nodeName)
+    errors.immutable("spec.driver", new.spec.driver, old.spec.driver)
+    errors.immutable("spec.pool.name", new.spec.pool.name, old.spec.pool.name)
+    errors.immutable("spec.nodeName", new.spec.nodeName, old.spec.nodeName)
 
 
-def _validate_driver(name: str, path: str, faults: Faults) -> None:
+def _validate_driver(name: str, path: str, errors: Faults) -> None:
     if not name:
-        faults.required(path)
+        errors.required(path)
     else:
-        faults.each_invalid(path, name, names.dns_subdomain(name))
+        errors.each_invalid(path, name, names.dns_subdomain(name))
 
 
-def _limit(items: Sequence[Any], max_items: int, path: str, faults: Faults) -> None:
+def _limit(items: Sequence[Any], max_items: int, path: str, errors: Faults) -> None:
     if len(items) > max_items:
-        faults.too_many(path, len(items), max_items)
+        errors.too_many(path, len(items), max_items)

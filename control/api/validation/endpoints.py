@@ -11,117 +11,117 @@ ADDRESS_TYPES = ("IPv4", "IPv6", "FQDN")
 ENDPOINTS_MAX, ADDRESSES_MAX, PORTS_MAX, HINTS_MAX = 1000, 100, 20000, 8
 
 
-def validate_endpoints(endpoints: core.Endpoints, faults: Faults) -> None:
+def validate_endpoints(endpoints: core.Endpoints, errors: Faults) -> None:
     """Every subset must have addresses and valid ports."""
     for index, subset in enumerate(endpoints.subsets):
         path = f"subsets[{index}]"
         if not subset.addresses and not subset.notReadyAddresses:
-            faults.required(path, "must specify `addresses` or `notReadyAddresses`")
+            errors.required(path, "must specify `addresses` or `notReadyAddresses`")
         for name in ("addresses", "notReadyAddresses"):
             for at, address in enumerate(getattr(subset, name)):
-                _validate_address(address, f"{path}.{name}[{at}]", faults)
-        _validate_ports(subset.ports, f"{path}.ports", faults)
+                _validate_address(address, f"{path}.{name}[{at}]", errors)
+        _validate_ports(subset.ports, f"{path}.ports", errors)
 
 
-def _validate_address(address: core.EndpointAddress, path: str, faults: Faults) -> None:
-    faults.each_invalid(f"{path}.ip", address.ip, names.ip(address.ip))
+def _validate_address(address: core.EndpointAddress, path: str, errors: Faults) -> None:
+    errors.each_invalid(f"{path}.ip", address.ip, names.ip(address.ip))
     if address.hostname:
-        faults.each_invalid(f"{path}.hostname", address.hostname, names.dns_label(address.hostname))
+        errors.each_invalid(f"{path}.hostname", address.hostname, names.dns_label(address.hostname))
     if address.HasField("nodeName"):
-        faults.each_invalid(f"{path}.nodeName", address.nodeName, names.dns_subdomain(address.nodeName))
-    faults.each_invalid(f"{path}.ip", address.ip, names.endpoint_ip(address.ip))
+        errors.each_invalid(f"{path}.nodeName", address.nodeName, names.dns_subdomain(address.nodeName))
+    errors.each_invalid(f"{path}.ip", address.ip, names.endpoint_ip(address.ip))
 
 
-def _validate_ports(ports: Any, path: str, faults: Faults) -> None:
+def _validate_ports(ports: Any, path: str, errors: Faults) -> None:
     for index, port in enumerate(ports):
         at = f"{path}[{index}]"
         if port.name:
-            faults.each_invalid(f"{at}.name", port.name, names.dns_label(port.name))
+            errors.each_invalid(f"{at}.name", port.name, names.dns_label(port.name))
         elif len(ports) > 1:
-            faults.required(f"{at}.name")
-        faults.each_invalid(f"{at}.port", port.port, names.port(port.port))
-        faults.one_of(f"{at}.protocol", port.protocol, names.PROTOCOLS)
-        _validate_protocol(port, at, faults)
+            errors.required(f"{at}.name")
+        errors.each_invalid(f"{at}.port", port.port, names.port(port.port))
+        errors.one_of(f"{at}.protocol", port.protocol, names.PROTOCOLS)
+        _validate_protocol(port, at, errors)
 
 
-def _validate_protocol(port: Any, path: str, faults: Faults) -> None:
+def _validate_protocol(port: Any, path: str, errors: Faults) -> None:
     if port.HasField("appProtocol"):
-        faults.each_invalid(f"{path}.appProtocol", port.appProtocol, names.qualified(port.appProtocol))
+        errors.each_invalid(f"{path}.appProtocol", port.appProtocol, names.qualified(port.appProtocol))
 
 
-def validate_endpoint_slice(obj: discovery.EndpointSlice, faults: Faults) -> None:
+def validate_endpoint_slice(obj: discovery.EndpointSlice, errors: Faults) -> None:
     """Check the address type, the ports, whose names must differ, and the addresses, which must be of this type."""
-    faults.one_of("addressType", obj.addressType, ADDRESS_TYPES)
-    _validate_slice_ports(obj, faults)
+    errors.one_of("addressType", obj.addressType, ADDRESS_TYPES)
+    _validate_slice_ports(obj, errors)
     if len(obj.endpoints) > ENDPOINTS_MAX:
-        faults.too_many("endpoints", len(obj.endpoints), ENDPOINTS_MAX)
+        errors.too_many("endpoints", len(obj.endpoints), ENDPOINTS_MAX)
         return
     for index, endpoint in enumerate(obj.endpoints):
-        _validate_endpoint(endpoint, obj.addressType, f"endpoints[{index}]", faults)
+        _validate_endpoint(endpoint, obj.addressType, f"endpoints[{index}]", errors)
 
 
-def _validate_endpoint(endpoint: discovery.Endpoint, type_: str, path: str, faults: Faults) -> None:
+def _validate_endpoint(endpoint: discovery.Endpoint, type_: str, path: str, errors: Faults) -> None:
     at = f"{path}.addresses"
     if not endpoint.addresses:
-        faults.required(at, "must contain at least 1 address")
+        errors.required(at, "must contain at least 1 address")
     elif len(endpoint.addresses) > ADDRESSES_MAX:
-        faults.too_many(at, len(endpoint.addresses), ADDRESSES_MAX)
+        errors.too_many(at, len(endpoint.addresses), ADDRESSES_MAX)
     for index, address in enumerate(endpoint.addresses):
-        _validate_slice_address(type_, address, at, index, faults)
+        _validate_slice_address(type_, address, at, index, errors)
     if endpoint.HasField("nodeName"):
-        faults.each_invalid(f"{path}.nodeName", endpoint.nodeName, names.dns_subdomain(endpoint.nodeName))
+        errors.each_invalid(f"{path}.nodeName", endpoint.nodeName, names.dns_subdomain(endpoint.nodeName))
     if endpoint.HasField("hostname"):
-        faults.each_invalid(f"{path}.hostname", endpoint.hostname, names.dns_label(endpoint.hostname))
+        errors.each_invalid(f"{path}.hostname", endpoint.hostname, names.dns_label(endpoint.hostname))
     for field, rule in (("forZones", names.label_value), ("forNodes", names.dns_subdomain)):
         hints = getattr(endpoint.hints, field)
         if len(hints) > HINTS_MAX:
-            faults.too_many(f"{path}.hints.{field}", len(hints), HINTS_MAX)
+            errors.too_many(f"{path}.hints.{field}", len(hints), HINTS_MAX)
         for index, hint in enumerate(hints):
             if hint.name in [other.name for other in hints[:index]]:
-                faults.duplicate(f"{path}.hints.{field}[{index}].name", hint.name)
-            faults.each_invalid(f"{path}.hints.{field}[{index}].name", hint.name, rule(hint.name))
+                errors.duplicate(f"{path}.hints.{field}[{index}].name", hint.name)
+            errors.each_invalid(f"{path}.hints.{field}[{index}].name", hint.name, rule(hint.name))
 
 
-def _validate_slice_address(type_: str, text: str, path: str, index: int, faults: Faults) -> None:
+def _validate_slice_address(type_: str, text: str, path: str, index: int, errors: Faults) -> None:
     at, address = f"{path}[{index}]", names.address_of(text)
     if type_ == "FQDN":
-        _validate_domain(text, at, faults)
+        _validate_domain(text, at, errors)
     elif type_ in ADDRESS_TYPES:
-        faults.each_invalid(at, text, names.ip(text) if type_ == "IPv4" else names.canonical_ip(text))
+        errors.each_invalid(at, text, names.ip(text) if type_ == "IPv4" else names.canonical_ip(text))
         if address is not None:
             if f"IPv{address.version}" != type_:
-                faults.invalid(path, text, f"must be an {type_} address")
-            faults.each_invalid(at, text, names.endpoint_ip(text))
+                errors.invalid(path, text, f"must be an {type_} address")
+            errors.each_invalid(at, text, names.endpoint_ip(text))
 
 
-def _validate_domain(text: str, path: str, faults: Faults) -> None:
+def _validate_domain(text: str, path: str, errors: Faults) -> None:
     name = text.removesuffix(".")
     problems = names.dns_subdomain(name)
     if not text:
-        faults.required(path)
+        errors.required(path)
     elif problems:
-        faults.invalid(path, name, ",".join(problems))
+        errors.invalid(path, name, ",".join(problems))
     elif "." not in name:
-        faults.invalid(path, name, "should be a domain with at least two segments separated by dots")
+        errors.invalid(path, name, "should be a domain with at least two segments separated by dots")
 
 
-def _validate_slice_ports(obj: discovery.EndpointSlice, faults: Faults) -> None:
+def _validate_slice_ports(obj: discovery.EndpointSlice, errors: Faults) -> None:
     if len(obj.ports) > PORTS_MAX:
-        faults.too_many("ports", len(obj.ports), PORTS_MAX)
+        errors.too_many("ports", len(obj.ports), PORTS_MAX)
         return
     seen = set()
     for index, port in enumerate(obj.ports):
         path = f"ports[{index}]"
         if port.name:
-            faults.each_invalid(f"{path}.name", port.name, names.dns_label(port.name))
+            errors.each_invalid(f"{path}.name", port.name, names.dns_label(port.name))
         if port.name in seen:
-            faults.duplicate(f"{path}.name", port.name)
+            errors.duplicate(f"{path}.name", port.name)
         seen.add(port.name)
         if port.protocol not in names.PROTOCOLS:
-            faults.not_supported(f"{path}.protocol", port.protocol, names.PROTOCOLS)
-        _validate_protocol(port, path, faults)
+            errors.not_supported(f"{path}.protocol", port.protocol, names.PROTOCOLS)
+        _validate_protocol(port, path, errors)
 
 
-def validate_endpoint_slice_update(new: discovery.EndpointSlice, old: discovery.EndpointSlice, faults: Faults) -> None:
+def validate_endpoint_slice_update(new: discovery.EndpointSlice, old: discovery.EndpointSlice, errors: Faults) -> None:
     """The address type cannot change."""
-    faults.immutable("addressType", new.addressType, old.addressType)
+    errors.immutable("addressType", new.addressType, old.addressType)

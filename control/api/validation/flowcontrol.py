@@ -12,99 +12,99 @@ QUEUES_MAX = 10_000_000
 SUBJECTS = {"User": "user", "Group": "group", "ServiceAccount": "serviceAccount"}
 
 
-def validate_flow_schema(schema: flowcontrol.FlowSchema, faults: Faults) -> None:
+def validate_flow_schema(schema: flowcontrol.FlowSchema, errors: Faults) -> None:
     """Check the precedence, the priority level, and the rules."""
     spec = schema.spec
     if not 1 <= spec.matchingPrecedence <= PRECEDENCE_MAX:
-        faults.invalid("spec.matchingPrecedence", spec.matchingPrecedence, f"must be from 1 to {PRECEDENCE_MAX}")
+        errors.invalid("spec.matchingPrecedence", spec.matchingPrecedence, f"must be from 1 to {PRECEDENCE_MAX}")
     if spec.matchingPrecedence == 1 and schema.metadata.name != EXEMPT:
-        faults.invalid("spec.matchingPrecedence", 1, f"only the schema {EXEMPT!r} may have matchingPrecedence 1")
+        errors.invalid("spec.matchingPrecedence", 1, f"only the schema {EXEMPT!r} may have matchingPrecedence 1")
     if spec.HasField("distinguisherMethod"):
-        faults.one_of("spec.distinguisherMethod.type", spec.distinguisherMethod.type, ("ByNamespace", "ByUser"))
+        errors.one_of("spec.distinguisherMethod.type", spec.distinguisherMethod.type, ("ByNamespace", "ByUser"))
     level = spec.priorityLevelConfiguration.name
     if not level:
-        faults.required("spec.priorityLevelConfiguration.name", "must reference a priority level")
+        errors.required("spec.priorityLevelConfiguration.name", "must reference a priority level")
     else:
-        faults.each_invalid("spec.priorityLevelConfiguration.name", level, names.dns_subdomain(level))
+        errors.each_invalid("spec.priorityLevelConfiguration.name", level, names.dns_subdomain(level))
     for index, rule in enumerate(spec.rules):
-        _validate_rule(rule, f"spec.rules[{index}]", faults)
+        _validate_rule(rule, f"spec.rules[{index}]", errors)
 
 
-def _validate_rule(rule: flowcontrol.PolicyRulesWithSubjects, path: str, faults: Faults) -> None:
+def _validate_rule(rule: flowcontrol.PolicyRulesWithSubjects, path: str, errors: Faults) -> None:
     if not rule.subjects:
-        faults.required(f"{path}.subjects", "subjects must contain at least one value")
+        errors.required(f"{path}.subjects", "subjects must contain at least one value")
     for index, subject in enumerate(rule.subjects):
-        _validate_subject(subject, f"{path}.subjects[{index}]", faults)
+        _validate_subject(subject, f"{path}.subjects[{index}]", errors)
     if not rule.resourceRules and not rule.nonResourceRules:
-        faults.required(path, "at least one of resourceRules and nonResourceRules has to be non-empty")
+        errors.required(path, "at least one of resourceRules and nonResourceRules has to be non-empty")
     for index, resources in enumerate(rule.resourceRules):
         at = f"{path}.resourceRules[{index}]"
         for name in ("verbs", "apiGroups", "resources"):
-            _validate_list(getattr(resources, name), f"{at}.{name}", faults)
+            _validate_list(getattr(resources, name), f"{at}.{name}", errors)
         if resources.namespaces:
-            _validate_list(resources.namespaces, f"{at}.namespaces", faults)
+            _validate_list(resources.namespaces, f"{at}.namespaces", errors)
         elif not resources.clusterScope:
-            faults.required(f"{at}.namespaces", "resource rules that are not cluster scoped must supply a namespace")
+            errors.required(f"{at}.namespaces", "resource rules that are not cluster scoped must supply a namespace")
     for index, urls in enumerate(rule.nonResourceRules):
         at = f"{path}.nonResourceRules[{index}]"
-        _validate_list(urls.verbs, f"{at}.verbs", faults)
-        _validate_list(urls.nonResourceURLs, f"{at}.nonResourceURLs", faults)
+        _validate_list(urls.verbs, f"{at}.verbs", errors)
+        _validate_list(urls.nonResourceURLs, f"{at}.nonResourceURLs", errors)
         for number, url in enumerate(urls.nonResourceURLs):
             if url != "*" and not url.startswith("/"):
-                faults.invalid(f"{at}.nonResourceURLs[{number}]", url, "must start with '/'")
+                errors.invalid(f"{at}.nonResourceURLs[{number}]", url, "must start with '/'")
 
 
-def _validate_subject(subject: flowcontrol.Subject, path: str, faults: Faults) -> None:
-    faults.one_of(f"{path}.kind", subject.kind, tuple(SUBJECTS))
+def _validate_subject(subject: flowcontrol.Subject, path: str, errors: Faults) -> None:
+    errors.one_of(f"{path}.kind", subject.kind, tuple(SUBJECTS))
     for kind, name in SUBJECTS.items():
         if subject.HasField(name) and kind != subject.kind:
-            faults.forbidden(f"{path}.{name}", f"{name} is forbidden when subject kind is not {kind!r}")
+            errors.forbidden(f"{path}.{name}", f"{name} is forbidden when subject kind is not {kind!r}")
         elif kind == subject.kind and not getattr(subject, name).name:
-            faults.required(f"{path}.{name}.name")
+            errors.required(f"{path}.{name}.name")
     if subject.kind == "ServiceAccount" and not subject.serviceAccount.namespace:
-        faults.required(f"{path}.serviceAccount.namespace")
+        errors.required(f"{path}.serviceAccount.namespace")
 
 
-def _validate_list(values: Sequence[str], path: str, faults: Faults) -> None:
+def _validate_list(values: Sequence[str], path: str, errors: Faults) -> None:
     """At least one value is required. ``*`` matches everything, so it must be the only value."""
     if not values:
-        faults.required(path, "must contain at least one value")
+        errors.required(path, "must contain at least one value")
     elif "*" in values and len(values) > 1:
-        faults.invalid(path, [*values], "if '*' is present, must not specify other values")
+        errors.invalid(path, [*values], "if '*' is present, must not specify other values")
 
 
-def validate_priority_level(level: flowcontrol.PriorityLevelConfiguration, faults: Faults) -> None:
+def validate_priority_level(level: flowcontrol.PriorityLevelConfiguration, errors: Faults) -> None:
     """Check the share of the server's capacity, and what happens to requests beyond it."""
     spec, is_exempt = level.spec, level.metadata.name == EXEMPT
-    faults.one_of("spec.type", spec.type, ("Exempt", "Limited"))
+    errors.one_of("spec.type", spec.type, ("Exempt", "Limited"))
     if spec.type in ("Exempt", "Limited") and (spec.type == "Exempt") != is_exempt:
-        faults.invalid("spec.type", spec.type, f"must be 'Exempt' if and only if `name` is {EXEMPT!r}")
+        errors.invalid("spec.type", spec.type, f"must be 'Exempt' if and only if `name` is {EXEMPT!r}")
     for type_, name, other in (("Exempt", "exempt", "limited"), ("Limited", "limited", "exempt")):
         if spec.type == type_ and spec.HasField(other):
-            faults.forbidden(f"spec.{other}", f"must be nil if the type is {type_}")
+            errors.forbidden(f"spec.{other}", f"must be nil if the type is {type_}")
         if spec.HasField(name):
             share = spec.limited if name == "limited" else spec.exempt
-            faults.at_least(f"spec.{name}.nominalConcurrencyShares", share.nominalConcurrencyShares, 0)
+            errors.at_least(f"spec.{name}.nominalConcurrencyShares", share.nominalConcurrencyShares, 0)
             if not 0 <= share.lendablePercent <= 100:
-                faults.invalid(f"spec.{name}.lendablePercent", share.lendablePercent, "must be between 0 and 100")
+                errors.invalid(f"spec.{name}.lendablePercent", share.lendablePercent, "must be between 0 and 100")
     if spec.type == "Limited" and not spec.HasField("limited"):
-        faults.required("spec.limited", "must not be empty when type is Limited")
+        errors.required("spec.limited", "must not be empty when type is Limited")
     elif spec.type == "Limited":
-        faults.at_least("spec.limited.borrowingLimitPercent", spec.limited.borrowingLimitPercent, 0)
-        _validate_response(spec.limited.limitResponse, "spec.limited.limitResponse", faults)
+        errors.at_least("spec.limited.borrowingLimitPercent", spec.limited.borrowingLimitPercent, 0)
+        _validate_response(spec.limited.limitResponse, "spec.limited.limitResponse", errors)
 
 
-def _validate_response(response: flowcontrol.LimitResponse, path: str, faults: Faults) -> None:
-    faults.one_of(f"{path}.type", response.type, ("Queue", "Reject"))
+def _validate_response(response: flowcontrol.LimitResponse, path: str, errors: Faults) -> None:
+    errors.one_of(f"{path}.type", response.type, ("Queue", "Reject"))
     if response.type == "Reject" and response.HasField("queuing"):
-        faults.forbidden(f"{path}.queuing", "must be nil if limited.limitResponse.type is not Queue")
+        errors.forbidden(f"{path}.queuing", "must be nil if limited.limitResponse.type is not Queue")
     if response.type != "Queue":
         return
     queuing = response.queuing
     for name in ("queues", "handSize", "queueLengthLimit"):
-        faults.at_least(f"{path}.queuing.{name}", getattr(queuing, name), 1)
+        errors.at_least(f"{path}.queuing.{name}", getattr(queuing, name), 1)
     if queuing.queues > QUEUES_MAX:
-        faults.invalid(f"{path}.queuing.queues", queuing.queues, f"must not be greater than {QUEUES_MAX}")
+        errors.invalid(f"{path}.queuing.queues", queuing.queues, f"must not be greater than {QUEUES_MAX}")
     if queuing.handSize > queuing.queues:
         message = f"should not be greater than queues ({queuing.queues})"
-        faults.invalid(f"{path}.queuing.handSize", queuing.handSize, message)
+        errors.invalid(f"{path}.queuing.handSize", queuing.handSize, message)

@@ -37,34 +37,34 @@ SCHEDULING = ("nodeSelector", "affinity", "tolerations", "schedulingGates")
 """Fields of the pods' spec that may change before a suspended job starts, besides the resources of containers."""
 
 
-def validate_job(job: batch.Job, faults: Faults) -> None:
+def validate_job(job: batch.Job, errors: Faults) -> None:
     """Check the pod labels, the spec and the selector, and that the job's name yields valid pod hostnames."""
     spec = job.spec
     if not spec.manualSelector:
-        _validate_pod_labels(job, faults)
-    _validate_job_spec(spec, "spec", faults)
+        _validate_pod_labels(job, errors)
+    _validate_job_spec(spec, "spec", errors)
     if not spec.HasField("selector"):
-        faults.required("spec.selector")
-    validate_selector(spec.selector, "spec.selector", faults)
-    _validate_match(spec, faults)
+        errors.required("spec.selector")
+    validate_selector(spec.selector, "spec.selector", errors)
+    _validate_match(spec, errors)
     if spec.completionMode == "Indexed" and spec.completions > 0:
         hostname = f"{job.metadata.name}-{spec.completions - 1}"
         if names.dns_label(hostname):
             message = f"will not able to create pod with invalid DNS label: {hostname}"
-            faults.invalid("metadata.name", job.metadata.name, message)
+            errors.invalid("metadata.name", job.metadata.name, message)
 
 
-def _validate_pod_labels(job: batch.Job, faults: Faults) -> None:
+def _validate_pod_labels(job: batch.Job, errors: Faults) -> None:
     """The labels by which the job selects its pods must have the values that the server generates."""
     labels = job.spec.template.metadata.labels
     for prefix in ("", "batch.kubernetes.io/"):
         for label, value in (("controller-uid", job.metadata.uid), ("job-name", job.metadata.name)):
             if labels.get(f"{prefix}{label}", value) != value:
                 path = f"spec.template.metadata.labels[{prefix}{label}]"
-                faults.invalid(path, dict(sorted(labels.items())), f"must be '{value}'")
+                errors.invalid(path, dict(sorted(labels.items())), f"must be '{value}'")
 
 
-def _validate_match(spec: batch.JobSpec, faults: Faults) -> None:
+def _validate_match(spec: batch.JobSpec, errors: Faults) -> None:
     labels = spec.template.metadata.labels
     try:
         matches = spec.HasField("selector") and selectors.from_message(spec.selector).matches(labels)
@@ -72,178 +72,178 @@ def _validate_match(spec: batch.JobSpec, faults: Faults) -> None:
         return
     if not matches:
         message = "`selector` does not match template `labels`"
-        faults.invalid("spec.template.metadata.labels", dict(sorted(labels.items())) or NULL, message)
+        errors.invalid("spec.template.metadata.labels", dict(sorted(labels.items())) or NULL, message)
 
 
-def _validate_job_spec(spec: batch.JobSpec, path: str, faults: Faults) -> None:
+def _validate_job_spec(spec: batch.JobSpec, path: str, errors: Faults) -> None:
     for name in COUNTS:
         if spec.HasField(name):
-            faults.at_least(f"{path}.{name}", getattr(spec, name), 0)
+            errors.at_least(f"{path}.{name}", getattr(spec, name), 0)
     if spec.HasField("maxFailedIndexes") and not spec.HasField("backoffLimitPerIndex"):
-        faults.required(f"{path}.backoffLimitPerIndex", "when maxFailedIndexes is specified")
+        errors.required(f"{path}.backoffLimitPerIndex", "when maxFailedIndexes is specified")
     if spec.HasField("managedBy"):
-        validate_domain_path(spec.managedBy, f"{path}.managedBy", faults)
+        validate_domain_path(spec.managedBy, f"{path}.managedBy", errors)
         if len(spec.managedBy) > MANAGER_MAX:
-            faults.too_long(f"{path}.managedBy", MANAGER_MAX)
-    _validate_mode(spec, path, faults)
+            errors.too_long(f"{path}.managedBy", MANAGER_MAX)
+    _validate_mode(spec, path, errors)
     if spec.HasField("podFailurePolicy"):
         rules, at = spec.podFailurePolicy.rules, f"{path}.podFailurePolicy.rules"
-        _check_max_items(rules, at, faults)
+        _check_max_items(rules, at, errors)
         for index, rule in enumerate(rules):
-            _validate_failure_rule(spec, rule, f"{at}[{index}]", faults)
+            _validate_failure_rule(spec, rule, f"{at}[{index}]", errors)
     if spec.HasField("successPolicy"):
-        _validate_success(spec, f"{path}.successPolicy", faults)
+        _validate_success(spec, f"{path}.successPolicy", errors)
     policies = ("Failed",) if spec.HasField("podFailurePolicy") else ("Failed", "TerminatingOrFailed")
     if spec.HasField("podReplacementPolicy") and spec.podReplacementPolicy not in policies:
-        faults.not_supported(f"{path}.podReplacementPolicy", spec.podReplacementPolicy, policies)
-    validate_template(spec.template, f"{path}.template", faults)
-    _validate_restart_policy(spec, f"{path}.template.spec.restartPolicy", faults)
+        errors.not_supported(f"{path}.podReplacementPolicy", spec.podReplacementPolicy, policies)
+    validate_template(spec.template, f"{path}.template", errors)
+    _validate_restart_policy(spec, f"{path}.template.spec.restartPolicy", errors)
 
 
-def _validate_mode(spec: batch.JobSpec, path: str, faults: Faults) -> None:
+def _validate_mode(spec: batch.JobSpec, path: str, errors: Faults) -> None:
     """Check the completion mode, and the fields that are allowed or required only for Indexed jobs."""
     if spec.HasField("completionMode") and spec.completionMode not in MODES:
-        faults.not_supported(f"{path}.completionMode", spec.completionMode, MODES, in_order=True)
+        errors.not_supported(f"{path}.completionMode", spec.completionMode, MODES, in_order=True)
     if spec.completionMode == "Indexed":
-        _validate_indexed(spec, path, faults)
+        _validate_indexed(spec, path, errors)
     elif spec.completionMode in ("", "NonIndexed"):
         for name in ("backoffLimitPerIndex", "maxFailedIndexes"):
             if spec.HasField(name):
-                faults.invalid(f"{path}.{name}", getattr(spec, name), "requires indexed completion mode")
+                errors.invalid(f"{path}.{name}", getattr(spec, name), "requires indexed completion mode")
 
 
-def _validate_indexed(spec: batch.JobSpec, path: str, faults: Faults) -> None:
+def _validate_indexed(spec: batch.JobSpec, path: str, errors: Faults) -> None:
     failed, at = spec.maxFailedIndexes, f"{path}.maxFailedIndexes"
     at_most = "must be less than or equal to"
     if not spec.HasField("completions"):
-        faults.required(f"{path}.completions", "when completion mode is Indexed")
+        errors.required(f"{path}.completions", "when completion mode is Indexed")
     if spec.parallelism > PARALLELISM_MAX:
         message = f"{at_most} {PARALLELISM_MAX} when completion mode is Indexed"
-        faults.invalid(f"{path}.parallelism", spec.parallelism, message)
+        errors.invalid(f"{path}.parallelism", spec.parallelism, message)
     if spec.HasField("completions") and failed > spec.completions:
-        faults.invalid(at, failed, f"{at_most} completions")
+        errors.invalid(at, failed, f"{at_most} completions")
     if failed > MAX_FAILED_INDEXES_MAX:
-        faults.invalid(at, failed, f"{at_most} {MAX_FAILED_INDEXES_MAX}")
+        errors.invalid(at, failed, f"{at_most} {MAX_FAILED_INDEXES_MAX}")
     if spec.completions <= MANY_COMPLETIONS or not spec.HasField("backoffLimitPerIndex"):
         return
     condition = f"when completions are above {MANY_COMPLETIONS} and used with backoff limit per index"
     if not spec.HasField("maxFailedIndexes"):
-        faults.required(at, f"must be specified when completions is above {MANY_COMPLETIONS}")
+        errors.required(at, f"must be specified when completions is above {MANY_COMPLETIONS}")
     if spec.parallelism > PARALLELISM_OF_MANY_MAX:
-        faults.invalid(f"{path}.parallelism", spec.parallelism, f"{at_most} {PARALLELISM_OF_MANY_MAX} {condition}")
+        errors.invalid(f"{path}.parallelism", spec.parallelism, f"{at_most} {PARALLELISM_OF_MANY_MAX} {condition}")
     if failed > MAX_FAILED_INDEXES_OF_MANY_MAX:
-        faults.invalid(at, failed, f"{at_most} {MAX_FAILED_INDEXES_OF_MANY_MAX} {condition}")
+        errors.invalid(at, failed, f"{at_most} {MAX_FAILED_INDEXES_OF_MANY_MAX} {condition}")
 
 
-def _validate_restart_policy(spec: batch.JobSpec, path: str, faults: Faults) -> None:
+def _validate_restart_policy(spec: batch.JobSpec, path: str, errors: Faults) -> None:
     """A job's pods must run to completion, so their restart policy is OnFailure or Never."""
     restart = spec.template.spec.restartPolicy
     if restart in ("", "Always"):
-        faults.required(path, 'valid values: "OnFailure", "Never"')
+        errors.required(path, 'valid values: "OnFailure", "Never"')
     elif restart not in ("OnFailure", "Never"):
-        faults.not_supported(path, restart, ["OnFailure", "Never"], in_order=True)
+        errors.not_supported(path, restart, ["OnFailure", "Never"], in_order=True)
     elif restart != "Never" and spec.HasField("podFailurePolicy"):
-        faults.invalid(path, restart, 'only "Never" is supported when podFailurePolicy is specified')
+        errors.invalid(path, restart, 'only "Never" is supported when podFailurePolicy is specified')
 
 
-def _check_max_items(rules: Sequence[Any], path: str, faults: Faults, max_items: int = RULES_MAX) -> None:
+def _check_max_items(rules: Sequence[Any], path: str, errors: Faults, max_items: int = RULES_MAX) -> None:
     if len(rules) > max_items:
-        faults.too_many(path, len(rules), max_items)
+        errors.too_many(path, len(rules), max_items)
 
 
-def _validate_success(spec: batch.JobSpec, path: str, faults: Faults) -> None:
+def _validate_success(spec: batch.JobSpec, path: str, errors: Faults) -> None:
     if spec.completionMode != "Indexed":
-        faults.invalid(path, go_form(spec.successPolicy), "requires indexed completion mode")
+        errors.invalid(path, go_form(spec.successPolicy), "requires indexed completion mode")
         return
     rules, path = spec.successPolicy.rules, f"{path}.rules"
     if not rules:
-        faults.required(path, "at least one rules must be specified when the successPolicy is specified")
-    _check_max_items(rules, path, faults)
+        errors.required(path, "at least one rules must be specified when the successPolicy is specified")
+    _check_max_items(rules, path, errors)
     for index, rule in enumerate(rules):
-        _validate_success_rule(spec, rule, f"{path}[{index}]", faults)
+        _validate_success_rule(spec, rule, f"{path}[{index}]", errors)
 
 
-def _validate_success_rule(spec: batch.JobSpec, rule: batch.SuccessPolicyRule, path: str, faults: Faults) -> None:
+def _validate_success_rule(spec: batch.JobSpec, rule: batch.SuccessPolicyRule, path: str, errors: Faults) -> None:
     index_count = 0
     if not rule.HasField("succeededCount") and not rule.HasField("succeededIndexes"):
-        faults.required(path, "at least one of succeededCount or succeededIndexes must be specified")
+        errors.required(path, "at least one of succeededCount or succeededIndexes must be specified")
     if rule.HasField("succeededIndexes"):
         try:
             index_count = indexes.count(indexes.parse(rule.succeededIndexes, spec.completions))
         except indexes.IndexesError as err:
             message = f"error parsing succeededIndexes: {err}"
-            faults.invalid(f"{path}.succeededIndexes", rule.succeededIndexes, message)
+            errors.invalid(f"{path}.succeededIndexes", rule.succeededIndexes, message)
     if not rule.HasField("succeededCount"):
         return
     at, count, at_most = f"{path}.succeededCount", rule.succeededCount, "must be less than or equal to"
-    faults.at_least(at, count, 0)
+    errors.at_least(at, count, 0)
     if count > spec.completions:
-        faults.invalid(at, count, f"{at_most} {spec.completions} (the number of specified completions)")
+        errors.invalid(at, count, f"{at_most} {spec.completions} (the number of specified completions)")
     if rule.HasField("succeededIndexes") and count > index_count:
         message = f"{at_most} {index_count} (the number of indexes in the specified succeededIndexes field)"
-        faults.invalid(at, count, message)
+        errors.invalid(at, count, message)
 
 
 def _valid_values(values: Sequence[str]) -> str:
     return f"valid values: [{' '.join(map(quoted, values))}]"
 
 
-def _validate_failure_rule(spec: batch.JobSpec, rule: batch.PodFailurePolicyRule, path: str, faults: Faults) -> None:
+def _validate_failure_rule(spec: batch.JobSpec, rule: batch.PodFailurePolicyRule, path: str, errors: Faults) -> None:
     if not rule.action:
-        faults.required(f"{path}.action", _valid_values(ACTIONS))
+        errors.required(f"{path}.action", _valid_values(ACTIONS))
     elif rule.action not in ACTIONS:
-        faults.not_supported(f"{path}.action", rule.action, ACTIONS)
+        errors.not_supported(f"{path}.action", rule.action, ACTIONS)
     elif rule.action == "FailIndex" and not spec.HasField("backoffLimitPerIndex"):
-        faults.invalid(f"{path}.action", rule.action, "requires the backoffLimitPerIndex to be set")
+        errors.invalid(f"{path}.action", rule.action, "requires the backoffLimitPerIndex to be set")
     if rule.HasField("onExitCodes"):
-        _validate_exit_codes(spec.template.spec, rule.onExitCodes, f"{path}.onExitCodes", faults)
-    _check_max_items(rule.onPodConditions, f"{path}.onPodConditions", faults, PATTERNS_MAX)
+        _validate_exit_codes(spec.template.spec, rule.onExitCodes, f"{path}.onExitCodes", errors)
+    _check_max_items(rule.onPodConditions, f"{path}.onPodConditions", errors, PATTERNS_MAX)
     for index, pattern in enumerate(rule.onPodConditions):
         pattern_path, statuses = f"{path}.onPodConditions[{index}]", ("False", "True", "Unknown")
-        faults.each_invalid(f"{pattern_path}.type", pattern.type, names.qualified(pattern.type))
+        errors.each_invalid(f"{pattern_path}.type", pattern.type, names.qualified(pattern.type))
         if not pattern.status:
-            faults.required(f"{pattern_path}.status", _valid_values(statuses))
-        faults.one_of(f"{pattern_path}.status", pattern.status, statuses, required=False)
+            errors.required(f"{pattern_path}.status", _valid_values(statuses))
+        errors.one_of(f"{pattern_path}.status", pattern.status, statuses, required=False)
     if rule.HasField("onExitCodes") and rule.onPodConditions:
-        faults.invalid(path, None, "specifying both OnExitCodes and OnPodConditions is not supported")
+        errors.invalid(path, None, "specifying both OnExitCodes and OnPodConditions is not supported")
     if not rule.HasField("onExitCodes") and not rule.onPodConditions:
-        faults.invalid(path, None, "specifying one of OnExitCodes and OnPodConditions is required")
+        errors.invalid(path, None, "specifying one of OnExitCodes and OnPodConditions is required")
 
 
 def _validate_exit_codes(
-    pod: core.PodSpec, codes: batch.PodFailurePolicyOnExitCodesRequirement, path: str, faults: Faults
+    pod: core.PodSpec, codes: batch.PodFailurePolicyOnExitCodesRequirement, path: str, errors: Faults
 ) -> None:
     values, at = [*codes.values], f"{path}.values"
     if not codes.operator:
-        faults.required(f"{path}.operator", _valid_values(("In", "NotIn")))
-    faults.one_of(f"{path}.operator", codes.operator, ("In", "NotIn"), required=False)
+        errors.required(f"{path}.operator", _valid_values(("In", "NotIn")))
+    errors.one_of(f"{path}.operator", codes.operator, ("In", "NotIn"), required=False)
     containers = {container.name for container in (*pod.containers, *pod.initContainers)}
     if codes.HasField("containerName") and codes.containerName not in containers:
         message = "must be one of the container or initContainer names in the pod template"
-        faults.invalid(f"{path}.containerName", codes.containerName, message)
+        errors.invalid(f"{path}.containerName", codes.containerName, message)
     if not values:
-        faults.invalid(at, NULL, "at least one value is required")
-    _check_max_items(values, at, faults, EXIT_CODES_MAX)
+        errors.invalid(at, NULL, "at least one value is required")
+    _check_max_items(values, at, errors, EXIT_CODES_MAX)
     for index, value in enumerate(values):
         if codes.operator == "In" and value == 0:
-            faults.invalid(f"{at}[{index}]", value, "must not be 0 for the In operator")
+            errors.invalid(f"{at}[{index}]", value, "must not be 0 for the In operator")
         if value in values[:index]:
-            faults.duplicate(f"{at}[{index}]", value)
+            errors.duplicate(f"{at}[{index}]", value)
     if values != sorted(values):
-        faults.invalid(at, values, "must be ordered")
+        errors.invalid(at, values, "must be ordered")
 
 
 # -- updates -----------------------------------------------------------------------------------------------------
 
 
-def validate_job_update(new: batch.Job, old: batch.Job, faults: Faults) -> None:
+def validate_job_update(new: batch.Job, old: batch.Job, errors: Faults) -> None:
     """The selector, the policies, the number of completions and the pod template cannot change, with few exceptions."""
     is_tandem = new.spec.completionMode == "Indexed" and new.spec.HasField("completions")
     if not is_tandem:
-        faults.fixed("completions", new.spec, old.spec)
+        errors.fixed("completions", new.spec, old.spec)
     elif new.spec.completions not in (old.spec.completions, new.spec.parallelism):
-        faults.invalid("spec.completions", new.spec.completions, "can only be modified in tandem with spec.parallelism")
-    faults.fixed("selector", new.spec, old.spec)
+        errors.invalid("spec.completions", new.spec.completions, "can only be modified in tandem with spec.parallelism")
+    errors.fixed("selector", new.spec, old.spec)
     before, after = copy_of(old.spec.template), copy_of(new.spec.template)
     if old.spec.suspend and not old.status.HasField("startTime"):
         for template in (before, after):
@@ -253,49 +253,49 @@ def validate_job_update(new: batch.Job, old: batch.Job, faults: Faults) -> None:
             for container in (*template.spec.initContainers, *template.spec.containers):
                 container.ClearField("resources")
     if not equal(before, after):
-        faults.invalid("spec.template", go_form(new.spec.template), "field is immutable")
+        errors.invalid("spec.template", go_form(new.spec.template), "field is immutable")
     for name in FIXED:
-        faults.fixed(name, new.spec, old.spec)
+        errors.fixed(name, new.spec, old.spec)
 
 
 # -- cron jobs ---------------------------------------------------------------------------------------------------
 
 
-def validate_cron_job(job: batch.CronJob, faults: Faults) -> None:
+def validate_cron_job(job: batch.CronJob, errors: Faults) -> None:
     """Check the schedule, the concurrency policy, the job template and the limits."""
     spec, template, path = job.spec, job.spec.jobTemplate.spec, "spec.jobTemplate.spec"
-    _validate_schedule(spec, faults)
-    faults.one_of("spec.concurrencyPolicy", spec.concurrencyPolicy, CONCURRENCY)
-    _validate_job_spec(template, path, faults)
+    _validate_schedule(spec, errors)
+    errors.one_of("spec.concurrencyPolicy", spec.concurrencyPolicy, CONCURRENCY)
+    _validate_job_spec(template, path, errors)
     if template.HasField("selector"):
-        faults.invalid(f"{path}.selector", template.selector, "`selector` will be auto-generated")
+        errors.invalid(f"{path}.selector", template.selector, "`selector` will be auto-generated")
     if template.manualSelector:
-        faults.not_supported(f"{path}.manualSelector", True, ["nil", "false"], in_order=True)
+        errors.not_supported(f"{path}.manualSelector", True, ["nil", "false"], in_order=True)
     for name in ("successfulJobsHistoryLimit", "failedJobsHistoryLimit"):
-        faults.at_least(f"spec.{name}", getattr(spec, name), 0)
+        errors.at_least(f"spec.{name}", getattr(spec, name), 0)
 
 
-def validate_new_cron_job(job: batch.CronJob, faults: Faults) -> None:
+def validate_new_cron_job(job: batch.CronJob, errors: Faults) -> None:
     """Limit the name's length, because the names of its Jobs add a suffix to it."""
     if len(job.metadata.name) > CRON_JOB_NAME_MAX:
-        faults.invalid("metadata.name", job.metadata.name, names.too_long(CRON_JOB_NAME_MAX))
+        errors.invalid("metadata.name", job.metadata.name, names.too_long(CRON_JOB_NAME_MAX))
 
 
-def _validate_schedule(spec: batch.CronJobSpec, faults: Faults) -> None:
+def _validate_schedule(spec: batch.CronJobSpec, errors: Faults) -> None:
     path = "spec.schedule"
     if not spec.schedule:
-        faults.required(path)
+        errors.required(path)
     else:
         try:
             cron.parse(spec.schedule)
         except cron.CronError as err:
-            faults.invalid(path, spec.schedule, str(err))
+            errors.invalid(path, spec.schedule, str(err))
         if "TZ" in spec.schedule:
             message = "cannot use TZ or CRON_TZ in schedule, use timeZone field instead"
-            faults.invalid(path, spec.schedule, message)
-    faults.at_least("spec.startingDeadlineSeconds", spec.startingDeadlineSeconds, 0)
+            errors.invalid(path, spec.schedule, message)
+    errors.at_least("spec.startingDeadlineSeconds", spec.startingDeadlineSeconds, 0)
     if spec.HasField("timeZone"):
         try:
             cron.zone_of(spec.timeZone)
         except cron.CronError as err:
-            faults.invalid("spec.timeZone", spec.timeZone, str(err))
+            errors.invalid("spec.timeZone", spec.timeZone, str(err))

@@ -16,19 +16,19 @@ TERMINAL = ("Failed", "Complete", "FailureTarget")
 BOTH = "cannot set {}=True and {}=true conditions"
 
 
-def validate_job_status(new: batch.Job, old: batch.Job, faults: Faults) -> None:
+def validate_job_status(new: batch.Job, old: batch.Job, errors: Faults) -> None:
     """Check the counts of pods, the indexes, the times and the conditions, and that a finished job stays so."""
     for name in COUNTS:
-        faults.at_least(f"status.{name}", getattr(new.status, name), 0)
-    _validate_uncounted(new.status.uncountedTerminatedPods, faults)
+        errors.at_least(f"status.{name}", getattr(new.status, name), 0)
+    _validate_uncounted(new.status.uncountedTerminatedPods, errors)
     changes = _Changes(new, old)
-    _validate_completion(new, changes, faults)
-    _validate_finished(new, changes, faults)
-    _validate_indexes(new, changes, faults)
+    _validate_completion(new, changes, errors)
+    _validate_finished(new, changes, errors)
+    _validate_indexes(new, changes, errors)
     if changes("ready", "active") and new.status.ready > new.status.active:
-        faults.invalid("status.ready", new.status.ready, "cannot set more ready pods than active")
-    _validate_success(new, faults)
-    _validate_progress(new, old, faults)
+        errors.invalid("status.ready", new.status.ready, "cannot set more ready pods than active")
+    _validate_success(new, errors)
+    _validate_progress(new, old, errors)
 
 
 class _Changes:
@@ -56,58 +56,58 @@ def _is(job: batch.Job, type_: str) -> bool:
     return condition_is(job.status.conditions, type_)
 
 
-def _validate_uncounted(uncounted: batch.UncountedTerminatedPods, faults: Faults) -> None:
+def _validate_uncounted(uncounted: batch.UncountedTerminatedPods, errors: Faults) -> None:
     seen: set[str] = set()
     for name in ("succeeded", "failed"):
         for index, uid in enumerate(getattr(uncounted, name)):
             path = f"status.uncountedTerminatedPods.{name}[{index}]"
             if not uid:
-                faults.invalid(path, uid, "must not be empty")
+                errors.invalid(path, uid, "must not be empty")
             elif uid in seen:
-                faults.duplicate(path, uid)
+                errors.duplicate(path, uid)
             seen.add(uid)
 
 
-def _validate_completion(job: batch.Job, changes: _Changes, faults: Faults) -> None:
+def _validate_completion(job: batch.Job, changes: _Changes, errors: Faults) -> None:
     """Check the terminal conditions and the completion time."""
     status, is_complete = job.status, _is(job, "Complete")
     for other in ("Failed", "FailureTarget"):
         if is_complete and _is(job, other) and changes("Complete", other):
-            faults.invalid("status.conditions", None, BOTH.format("Complete", other))
+            errors.invalid("status.conditions", None, BOTH.format("Complete", other))
     if changes("Complete", "completionTime"):
         if status.HasField("completionTime") and not is_complete:
             message = "cannot set completionTime when there is no Complete=True condition"
-            faults.invalid("status.completionTime", status.completionTime, message)
+            errors.invalid("status.completionTime", status.completionTime, message)
         if not status.HasField("completionTime") and is_complete:
-            faults.required("status.completionTime", "completionTime is required for Complete jobs")
+            errors.required("status.completionTime", "completionTime is required for Complete jobs")
     has_both = status.HasField("startTime") and status.HasField("completionTime")
     if changes("startTime", "completionTime") and has_both and status.completionTime.seconds < status.startTime.seconds:
-        faults.invalid("status.completionTime", status.completionTime, "must be equal to or after `startTime`")
+        errors.invalid("status.completionTime", status.completionTime, "must be equal to or after `startTime`")
     if changes("Failed", "failedIndexes") and _is(job, "Failed") and not _is(job, "FailureTarget"):
         message = "cannot set Failed=True condition without the FailureTarget=true condition"
-        faults.invalid("status.conditions", None, message)
+        errors.invalid("status.conditions", None, message)
     if changes("Complete", "SuccessCriteriaMet") and is_complete and not _is(job, "SuccessCriteriaMet"):
         message = "cannot set Complete=True condition without the SuccessCriteriaMet=true condition"
-        faults.invalid("status.conditions", None, message)
+        errors.invalid("status.conditions", None, message)
 
 
-def _validate_finished(job: batch.Job, changes: _Changes, faults: Faults) -> None:
+def _validate_finished(job: batch.Job, changes: _Changes, errors: Faults) -> None:
     """A finished job has started, and has no pods left."""
     if not _is(job, "Finished"):
         return
     status, uncounted = job.status, job.status.uncountedTerminatedPods
     if changes("Finished", "active") and status.active > 0:
-        faults.invalid("status.active", status.active, "active>0 is invalid for finished job")
+        errors.invalid("status.active", status.active, "active>0 is invalid for finished job")
     never_ran = job.spec.suspend and job.spec.HasField("completions") and not job.spec.completions
     if changes("Finished", "startTime") and not status.HasField("startTime") and not never_ran:
-        faults.required("status.startTime", "startTime is required for finished job")
+        errors.required("status.startTime", "startTime is required for finished job")
     if changes("Finished", "uncountedTerminatedPods") and (uncounted.succeeded or uncounted.failed):
-        faults.invalid("status.uncountedTerminatedPods", go_form(uncounted), "must be empty for finished job")
+        errors.invalid("status.uncountedTerminatedPods", go_form(uncounted), "must be empty for finished job")
     if changes("Finished", "terminating") and status.terminating > 0:
-        faults.invalid("status.terminating", status.terminating, "terminating>0 is invalid for finished job")
+        errors.invalid("status.terminating", status.terminating, "terminating>0 is invalid for finished job")
 
 
-def _validate_indexes(job: batch.Job, changes: _Changes, faults: Faults) -> None:
+def _validate_indexes(job: batch.Job, changes: _Changes, errors: Faults) -> None:
     """Check the completed and failed indexes, which must not overlap."""
     spec, status = job.spec, job.status
     if not changes("completedIndexes", "failedIndexes"):
@@ -118,49 +118,49 @@ def _validate_indexes(job: batch.Job, changes: _Changes, faults: Faults) -> None
             sets.append(indexes.parse(getattr(status, name), spec.completions) if spec.HasField("completions") else ())
         except indexes.IndexesError as err:
             if changes(name) and is_used:
-                faults.invalid(f"status.{name}", getattr(status, name), f"error parsing {name}: {err}")
+                errors.invalid(f"status.{name}", getattr(status, name), f"error parsing {name}: {err}")
     if changes("completedIndexes") and status.completedIndexes and spec.completionMode != "Indexed":
         message = "cannot set non-empty completedIndexes when non-indexed completion mode"
-        faults.invalid("status.completedIndexes", status.completedIndexes, message)
+        errors.invalid("status.completedIndexes", status.completedIndexes, message)
     if changes("failedIndexes") and status.HasField("failedIndexes") and not spec.HasField("backoffLimitPerIndex"):
         message = "cannot set non-null failedIndexes when backoffLimitPerIndex is null"
-        faults.invalid("status.failedIndexes", status.failedIndexes, message)
+        errors.invalid("status.failedIndexes", status.failedIndexes, message)
     overlap = indexes.first_common(*sets) if len(sets) == 2 else None
     if overlap is not None:
         message = f"failedIndexes and completedIndexes overlap at index: {overlap}"
-        faults.invalid("status.failedIndexes", status.failedIndexes, message)
+        errors.invalid("status.failedIndexes", status.failedIndexes, message)
 
 
-def _validate_success(job: batch.Job, faults: Faults) -> None:
+def _validate_success(job: batch.Job, errors: Faults) -> None:
     is_met = _is(job, "SuccessCriteriaMet")
     for other in ("Failed", "FailureTarget"):
         if is_met and _is(job, other):
-            faults.invalid("status.conditions", None, BOTH.format("SuccessCriteriaMet", other))
+            errors.invalid("status.conditions", None, BOTH.format("SuccessCriteriaMet", other))
     if job.spec.HasField("successPolicy") and not is_met and _is(job, "Complete"):
         message = "cannot set Complete=True for Job with SuccessPolicy unless SuccessCriteriaMet=True"
-        faults.invalid("status.conditions", None, message)
+        errors.invalid("status.conditions", None, message)
 
 
-def _validate_progress(new: batch.Job, old: batch.Job, faults: Faults) -> None:
+def _validate_progress(new: batch.Job, old: batch.Job, errors: Faults) -> None:
     """Terminal conditions cannot be removed, and counts cannot decrease."""
     spec, status, before = new.spec, new.status, old.status
     for type_ in TERMINAL:
         if _is(old, type_) and not _is(new, type_):
-            faults.invalid("status.conditions", None, f"cannot disable the terminal {type_}=True condition")
+            errors.invalid("status.conditions", None, f"cannot disable the terminal {type_}=True condition")
     can_shrink = spec.completionMode == "Indexed" and spec.completions == spec.parallelism
     for name in ("failed",) if can_shrink else ("failed", "succeeded"):
         if getattr(status, name) < getattr(before, name):
-            faults.invalid(f"status.{name}", getattr(status, name), f"cannot decrease the {name} counter")
+            errors.invalid(f"status.{name}", getattr(status, name), f"cannot decrease the {name} counter")
     has_both = status.HasField("completionTime") and before.HasField("completionTime")
     if has_both and not equal(status.completionTime, before.completionTime):
-        faults.invalid("status.completionTime", status.completionTime, "field is immutable")
+        errors.invalid("status.completionTime", status.completionTime, "field is immutable")
     is_resumed = condition_is(before.conditions, "Suspended") and condition_is(status.conditions, "Suspended", "False")
     if before.HasField("startTime") and not spec.suspend and not is_resumed:
         started = status.startTime if status.HasField("startTime") else NULL
         message = "field is immutable for unsuspended job once set"
-        faults.immutable("status.startTime", started, before.startTime, message)
+        errors.immutable("status.startTime", started, before.startTime, message)
     if _is(old, "SuccessCriteriaMet") and not _is(new, "SuccessCriteriaMet"):
-        faults.invalid("status.conditions", None, "cannot disable the SuccessCriteriaMet=True condition")
+        errors.invalid("status.conditions", None, "cannot disable the SuccessCriteriaMet=True condition")
     if _is(old, "Complete") and not _is(old, "SuccessCriteriaMet") and _is(new, "SuccessCriteriaMet"):
         message = "cannot set SuccessCriteriaMet=True for Job already has Complete=true conditions"
-        faults.invalid("status.conditions", None, message)
+        errors.invalid("status.conditions", None, message)

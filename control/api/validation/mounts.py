@@ -11,7 +11,7 @@ READ_ONLY = ("Disabled", "Enabled", "IfPossible")
 
 
 def validate_mounts(
-    container: core.Container, path: str, volumes: Mapping[str, core.VolumeSource], faults: Faults
+    container: core.Container, path: str, volumes: Mapping[str, core.VolumeSource], errors: Faults
 ) -> None:
     """Each mount must have a unique path, and name a volume of the pod."""
     seen: set[str] = set()
@@ -19,47 +19,47 @@ def validate_mounts(
     for index, mount in enumerate(container.volumeMounts):
         at = f"{path}[{index}]"
         if not mount.name:
-            faults.required(f"{at}.name")
+            errors.required(f"{at}.name")
         if mount.name not in volumes:
-            faults.not_found(f"{at}.name", mount.name)
+            errors.not_found(f"{at}.name", mount.name)
         if not mount.mountPath:
-            faults.required(f"{at}.mountPath")
+            errors.required(f"{at}.mountPath")
         if mount.mountPath in seen:
-            faults.invalid(f"{at}.mountPath", mount.mountPath, "must be unique")
+            errors.invalid(f"{at}.mountPath", mount.mountPath, "must be unique")
         seen.add(mount.mountPath)
         if mount.name in devices:
-            faults.invalid(f"{at}.name", mount.name, "must not already exist in volumeDevices")
+            errors.invalid(f"{at}.name", mount.name, "must not already exist in volumeDevices")
         if mount.mountPath in devices.values():
-            faults.invalid(f"{at}.mountPath", mount.mountPath, "must not already exist as a path in volumeDevices")
-        _validate_sub_path(mount, path, at, faults)
-        _validate_propagation(mount, container, path, faults)
+            errors.invalid(f"{at}.mountPath", mount.mountPath, "must not already exist as a path in volumeDevices")
+        _validate_sub_path(mount, path, at, errors)
+        _validate_propagation(mount, container, path, errors)
 
 
-def _validate_sub_path(mount: core.VolumeMount, path: str, at: str, faults: Faults) -> None:
-    faults.each_invalid(f"{path}.subPath", mount.subPath, names.relative_path(mount.subPath))
+def _validate_sub_path(mount: core.VolumeMount, path: str, at: str, errors: Faults) -> None:
+    errors.each_invalid(f"{path}.subPath", mount.subPath, names.relative_path(mount.subPath))
     if mount.subPath and mount.subPathExpr:
-        faults.invalid(f"{at}.subPathExpr", mount.subPathExpr, "subPathExpr and subPath are mutually exclusive")
-    faults.each_invalid(f"{path}.subPathExpr", mount.subPathExpr, names.relative_path(mount.subPathExpr))
+        errors.invalid(f"{at}.subPathExpr", mount.subPathExpr, "subPathExpr and subPath are mutually exclusive")
+    errors.each_invalid(f"{path}.subPathExpr", mount.subPathExpr, names.relative_path(mount.subPathExpr))
 
 
-def _validate_propagation(mount: core.VolumeMount, container: core.Container, path: str, faults: Faults) -> None:
+def _validate_propagation(mount: core.VolumeMount, container: core.Container, path: str, errors: Faults) -> None:
     propagation, read_only, at = mount.mountPropagation, mount.recursiveReadOnly, f"{path}.recursiveReadOnly"
     if mount.HasField("mountPropagation") and propagation not in PROPAGATIONS:
-        faults.not_supported(f"{path}.mountPropagation", propagation, PROPAGATIONS)
+        errors.not_supported(f"{path}.mountPropagation", propagation, PROPAGATIONS)
     if propagation == "Bidirectional" and not container.securityContext.privileged:
         detail = "Bidirectional mount propagation is available only to privileged containers"
-        faults.forbidden(f"{path}.mountPropagation", detail)
+        errors.forbidden(f"{path}.mountPropagation", detail)
     if mount.HasField("recursiveReadOnly") and read_only not in READ_ONLY:
-        faults.not_supported(at, read_only, READ_ONLY)
+        errors.not_supported(at, read_only, READ_ONLY)
     elif read_only not in ("", "Disabled"):
         if not mount.readOnly:
-            faults.forbidden(at, "may only be specified when readOnly is true")
+            errors.forbidden(at, "may only be specified when readOnly is true")
         if propagation not in ("", "None"):
-            faults.forbidden(at, "may only be specified when mountPropagation is None or not specified")
+            errors.forbidden(at, "may only be specified when mountPropagation is None or not specified")
 
 
 def validate_devices(
-    container: core.Container, path: str, volumes: Mapping[str, core.VolumeSource], faults: Faults
+    container: core.Container, path: str, volumes: Mapping[str, core.VolumeSource], errors: Faults
 ) -> None:
     """Each device must have a unique path, and name a claim of the pod."""
     seen_names: set[str] = set()
@@ -68,24 +68,24 @@ def validate_devices(
     for index, device in enumerate(container.volumeDevices):
         name, at_name, at_path = device.name, f"{path}[{index}].name", f"{path}[{index}].devicePath"
         if not name:
-            faults.required(at_name)
+            errors.required(at_name)
         if name in seen_names:
-            faults.invalid(at_name, name, "must be unique")
+            errors.invalid(at_name, name, "must be unique")
         if name not in volumes:
-            faults.not_found(at_name, name)
+            errors.not_found(at_name, name)
         elif not volumes[name].HasField("persistentVolumeClaim") and not volumes[name].HasField("ephemeral"):
             detail = "can only use volume source type of PersistentVolumeClaim or Ephemeral for block mode"
-            faults.invalid(at_name, name, detail)
+            errors.invalid(at_name, name, detail)
         if not device.devicePath:
-            faults.required(at_path)
+            errors.required(at_path)
         if device.devicePath in seen_paths:
-            faults.invalid(at_path, device.devicePath, "must be unique")
+            errors.invalid(at_path, device.devicePath, "must be unique")
         if names.no_backsteps(device.devicePath):
-            faults.invalid(at_path, device.devicePath, "can not contain backsteps ('..')")
+            errors.invalid(at_path, device.devicePath, "can not contain backsteps ('..')")
         else:
             seen_paths.add(device.devicePath)
         if name in mounts:
-            faults.invalid(at_name, name, "must not already exist in volumeMounts")
+            errors.invalid(at_name, name, "must not already exist in volumeMounts")
         if device.devicePath in mounts.values():
-            faults.invalid(at_path, device.devicePath, "must not already exist as a path in volumeMounts")
+            errors.invalid(at_path, device.devicePath, "must not already exist as a path in volumeMounts")
         seen_names.add(name)

@@ -18,70 +18,70 @@ CONTROLLER_MAX = 250
 CLASS_ANNOTATION = "kubernetes.io/ingress.class"
 
 
-def validate_network_policy(policy: networking.NetworkPolicy, faults: Faults) -> None:
+def validate_network_policy(policy: networking.NetworkPolicy, errors: Faults) -> None:
     """Check the pod selector, and the ports and peers of the rules."""
     spec = policy.spec
-    validate_selector(spec.podSelector, "spec.podSelector", faults)
+    validate_selector(spec.podSelector, "spec.podSelector", errors)
     sides: tuple[tuple[str, str, Any], ...] = (("ingress", "from", spec.ingress), ("egress", "to", spec.egress))
     for side, peers, rules in sides:
         for index, rule in enumerate(rules):
-            _validate_rule(rule, peers, f"spec.{side}[{index}]", faults)
+            _validate_rule(rule, peers, f"spec.{side}[{index}]", errors)
     if len(spec.policyTypes) > len(SIDES):
-        faults.invalid("spec.policyTypes", [*spec.policyTypes], "may not specify more than two policyTypes")
+        errors.invalid("spec.policyTypes", [*spec.policyTypes], "may not specify more than two policyTypes")
         return
     for index, type_ in enumerate(spec.policyTypes):
         if type_ not in SIDES:
-            faults.not_supported(f"spec.policyTypes[{index}]", type_, SIDES, in_order=True)
+            errors.not_supported(f"spec.policyTypes[{index}]", type_, SIDES, in_order=True)
 
 
-def _validate_rule(rule: Any, peers: str, path: str, faults: Faults) -> None:
+def _validate_rule(rule: Any, peers: str, path: str, errors: Faults) -> None:
     for index, port in enumerate(rule.ports):
-        _validate_policy_port(port, f"{path}.ports[{index}]", faults)
+        _validate_policy_port(port, f"{path}.ports[{index}]", errors)
     for index, peer in enumerate(getattr(rule, peers)):
-        _validate_peer(peer, f"{path}.{peers}[{index}]", faults)
+        _validate_peer(peer, f"{path}.{peers}[{index}]", errors)
 
 
-def _validate_policy_port(port: networking.NetworkPolicyPort, path: str, faults: Faults) -> None:
+def _validate_policy_port(port: networking.NetworkPolicyPort, path: str, errors: Faults) -> None:
     if port.protocol not in names.PROTOCOLS:
-        faults.not_supported(f"{path}.protocol", port.protocol, names.PROTOCOLS, in_order=True)
+        errors.not_supported(f"{path}.protocol", port.protocol, names.PROTOCOLS, in_order=True)
     if port.HasField("port") and port.port.type == 0:
         number = port.port.intVal
-        faults.each_invalid(f"{path}.port", number, names.port(number))
+        errors.each_invalid(f"{path}.port", number, names.port(number))
         if port.HasField("endPort"):
             if port.endPort < number:
-                faults.invalid(f"{path}.endPort", number, "must be greater than or equal to `port`")
-            faults.each_invalid(f"{path}.endPort", port.endPort, names.port(port.endPort))
+                errors.invalid(f"{path}.endPort", number, "must be greater than or equal to `port`")
+            errors.each_invalid(f"{path}.endPort", port.endPort, names.port(port.endPort))
         return
     if port.HasField("endPort"):
         reason = "non-numeric" if port.HasField("port") else "not specified"
-        faults.invalid(f"{path}.endPort", port.endPort, f"may not be specified when `port` is {reason}")
+        errors.invalid(f"{path}.endPort", port.endPort, f"may not be specified when `port` is {reason}")
     if port.HasField("port"):
-        faults.each_invalid(f"{path}.port", port.port.strVal, names.port_name(port.port.strVal))
+        errors.each_invalid(f"{path}.port", port.port.strVal, names.port_name(port.port.strVal))
 
 
-def _validate_peer(peer: networking.NetworkPolicyPeer, path: str, faults: Faults) -> None:
+def _validate_peer(peer: networking.NetworkPolicyPeer, path: str, errors: Faults) -> None:
     present = [name for name in ("podSelector", "namespaceSelector", "ipBlock") if peer.HasField(name)]
     for name in present:
         if name != "ipBlock":
-            validate_selector(getattr(peer, name), f"{path}.{name}", faults)
+            validate_selector(getattr(peer, name), f"{path}.{name}", errors)
     if "ipBlock" in present:
-        _validate_ip_block(peer.ipBlock, f"{path}.ipBlock", faults)
+        _validate_ip_block(peer.ipBlock, f"{path}.ipBlock", errors)
         if len(present) > 1:
-            faults.forbidden(path, "may not specify both ipBlock and another peer")
+            errors.forbidden(path, "may not specify both ipBlock and another peer")
     if not present:
-        faults.required(path, "must specify a peer")
+        errors.required(path, "must specify a peer")
 
 
-def _validate_ip_block(block: networking.IPBlock, path: str, faults: Faults) -> None:
+def _validate_ip_block(block: networking.IPBlock, path: str, errors: Faults) -> None:
     if not block.cidr:
-        faults.required(f"{path}.cidr")
+        errors.required(f"{path}.cidr")
         return
-    faults.each_invalid(f"{path}.cidr", block.cidr, names.first_cidr(block.cidr))
+    errors.each_invalid(f"{path}.cidr", block.cidr, names.first_cidr(block.cidr))
     for index, text in enumerate(() if names.cidr(block.cidr) else getattr(block, "except")):
         at = f"{path}.except[{index}]"
-        faults.each_invalid(at, text, names.first_cidr(text))
+        errors.each_invalid(at, text, names.first_cidr(text))
         if not names.cidr(text) and not _is_inside(text, block.cidr):
-            faults.invalid(at, text, "must be a strict subset of `cidr`")
+            errors.invalid(at, text, "must be a strict subset of `cidr`")
 
 
 def _is_inside(inner: str, outer: str) -> bool:
@@ -92,128 +92,128 @@ def _is_inside(inner: str, outer: str) -> bool:
 # -- ingresses ---------------------------------------------------------------------------------------------------
 
 
-def validate_ingress(ingress: networking.Ingress, faults: Faults) -> None:
+def validate_ingress(ingress: networking.Ingress, errors: Faults) -> None:
     """Check the hosts, paths and backends."""
     spec = ingress.spec
     if not spec.rules and not spec.HasField("defaultBackend"):
-        faults.invalid("spec", NULL, "either `defaultBackend` or `rules` must be specified")
+        errors.invalid("spec", NULL, "either `defaultBackend` or `rules` must be specified")
     if spec.HasField("defaultBackend"):
-        _validate_backend(spec.defaultBackend, "spec.defaultBackend", faults)
+        _validate_backend(spec.defaultBackend, "spec.defaultBackend", errors)
     for index, rule in enumerate(spec.rules):
         if names.address_of(rule.host) is not None:
-            faults.invalid(f"spec.rules[{index}].host", rule.host, "must be a DNS name, not an IP address")
+            errors.invalid(f"spec.rules[{index}].host", rule.host, "must be a DNS name, not an IP address")
         if rule.host:
-            _validate_host(rule.host, f"spec.rules[{index}].host", faults)
+            _validate_host(rule.host, f"spec.rules[{index}].host", errors)
         if rule.ingressRuleValue.HasField("http"):
-            _validate_paths(rule.ingressRuleValue.http.paths, f"spec.rules[{index}].http.paths", faults)
+            _validate_paths(rule.ingressRuleValue.http.paths, f"spec.rules[{index}].http.paths", errors)
     for index, tls in enumerate(spec.tls):
         for at, host in enumerate(tls.hosts):
-            _validate_host(host, f"spec.tls[{index}].hosts[{at}]", faults)
+            _validate_host(host, f"spec.tls[{index}].hosts[{at}]", errors)
         if tls.secretName:
-            faults.each_invalid(f"spec.tls[{index}].secretName", tls.secretName, names.dns_subdomain(tls.secretName))
+            errors.each_invalid(f"spec.tls[{index}].secretName", tls.secretName, names.dns_subdomain(tls.secretName))
     if spec.HasField("ingressClassName"):
-        faults.each_invalid("spec.ingressClassName", spec.ingressClassName, names.dns_subdomain(spec.ingressClassName))
+        errors.each_invalid("spec.ingressClassName", spec.ingressClassName, names.dns_subdomain(spec.ingressClassName))
 
 
-def validate_new_ingress(ingress: networking.Ingress, faults: Faults) -> None:
+def validate_new_ingress(ingress: networking.Ingress, errors: Faults) -> None:
     """The deprecated class annotation must agree with ``spec.ingressClassName``."""
     name = ingress.metadata.annotations.get(CLASS_ANNOTATION)
     if name is not None and ingress.spec.HasField("ingressClassName") and name != ingress.spec.ingressClassName:
         message = "must match `ingressClassName` when both are specified"
-        faults.invalid(f"annotations.{CLASS_ANNOTATION}", name, message)
+        errors.invalid(f"annotations.{CLASS_ANNOTATION}", name, message)
 
 
-def _validate_host(host: str, path: str, faults: Faults) -> None:
-    faults.each_invalid(path, host, names.dns_wildcard(host) if "*" in host else names.dns_subdomain(host))
+def _validate_host(host: str, path: str, errors: Faults) -> None:
+    errors.each_invalid(path, host, names.dns_wildcard(host) if "*" in host else names.dns_subdomain(host))
 
 
-def _validate_paths(paths: Any, path: str, faults: Faults) -> None:
+def _validate_paths(paths: Any, path: str, errors: Faults) -> None:
     if not paths:
-        faults.required(path)
+        errors.required(path)
     for index, entry in enumerate(paths):
         at = f"{path}[{index}]"
         if not entry.HasField("pathType"):
-            faults.required(f"{at}.pathType", "pathType must be specified")
+            errors.required(f"{at}.pathType", "pathType must be specified")
             continue
         if entry.pathType not in PATH_TYPES:
-            faults.not_supported(f"{at}.pathType", entry.pathType, PATH_TYPES)
+            errors.not_supported(f"{at}.pathType", entry.pathType, PATH_TYPES)
         else:
-            _validate_path(entry, f"{at}.path", faults)
-        _validate_backend(entry.backend, f"{at}.backend", faults)
+            _validate_path(entry, f"{at}.path", errors)
+        _validate_backend(entry.backend, f"{at}.backend", errors)
 
 
-def _validate_path(entry: networking.HTTPIngressPath, path: str, faults: Faults) -> None:
+def _validate_path(entry: networking.HTTPIngressPath, path: str, errors: Faults) -> None:
     text = entry.path
     if entry.pathType == "ImplementationSpecific" and not text:
         return
     if not text.startswith("/"):
-        faults.invalid(path, text, "must be an absolute path")
+        errors.invalid(path, text, "must be an absolute path")
     if entry.pathType == "ImplementationSpecific":
         return
-    faults.each_invalid(path, text, (f"must not contain '{part}'" for part in NOT_IN_PATHS if part in text))
-    faults.each_invalid(path, text, (f"cannot end with '{end}'" for end in NOT_AT_ENDS if text.endswith(end)))
+    errors.each_invalid(path, text, (f"must not contain '{part}'" for part in NOT_IN_PATHS if part in text))
+    errors.each_invalid(path, text, (f"cannot end with '{end}'" for end in NOT_AT_ENDS if text.endswith(end)))
 
 
-def _validate_backend(backend: networking.IngressBackend, path: str, faults: Faults) -> None:
+def _validate_backend(backend: networking.IngressBackend, path: str, errors: Faults) -> None:
     if backend.HasField("service") and backend.HasField("resource"):
-        faults.invalid(path, "", "cannot set both resource and service backends")
+        errors.invalid(path, "", "cannot set both resource and service backends")
     elif backend.HasField("resource"):
-        _validate_reference(backend.resource, f"{path}.resource", faults)
+        _validate_reference(backend.resource, f"{path}.resource", errors)
     elif backend.HasField("service"):
-        _validate_service(backend.service, path, faults)
+        _validate_service(backend.service, path, errors)
     else:
-        faults.invalid(path, "", "resource or service backend is required")
+        errors.invalid(path, "", "resource or service backend is required")
 
 
-def _validate_reference(reference: Any, path: str, faults: Faults) -> None:
+def _validate_reference(reference: Any, path: str, errors: Faults) -> None:
     """Check the group, the kind and the name of another object."""
     field = next(name for name in ("apiGroup", "aPIGroup") if name in reference.DESCRIPTOR.fields_by_name)
     if reference.HasField(field):
         group = getattr(reference, field)
-        faults.each_invalid(f"{path}.apiGroup", group, names.dns_subdomain(group))
-    validate_named(reference, path, faults)
+        errors.each_invalid(f"{path}.apiGroup", group, names.dns_subdomain(group))
+    validate_named(reference, path, errors)
 
 
-def _validate_service(service: networking.IngressServiceBackend, path: str, faults: Faults) -> None:
+def _validate_service(service: networking.IngressServiceBackend, path: str, errors: Faults) -> None:
     if not service.name:
-        faults.required(f"{path}.service.name")
+        errors.required(f"{path}.service.name")
     else:
-        faults.each_invalid(f"{path}.service.name", service.name, names.dns_label(service.name))
+        errors.each_invalid(f"{path}.service.name", service.name, names.dns_label(service.name))
     port = service.port
     if port.name and port.number:
-        faults.invalid(path, "", "cannot set both port name & port number")
+        errors.invalid(path, "", "cannot set both port name & port number")
     elif port.name:
-        faults.each_invalid(f"{path}.service.port.name", port.name, names.port_name(port.name))
+        errors.each_invalid(f"{path}.service.port.name", port.name, names.port_name(port.name))
     elif port.number:
-        faults.each_invalid(f"{path}.service.port.number", port.number, names.port(port.number))
+        errors.each_invalid(f"{path}.service.port.number", port.number, names.port(port.number))
     else:
-        faults.required(path, "port name or number is required")
+        errors.required(path, "port name or number is required")
 
 
-def validate_ingress_class(class_: networking.IngressClass, faults: Faults) -> None:
+def validate_ingress_class(class_: networking.IngressClass, errors: Faults) -> None:
     """Check the controller, which is a ``domain/path``, and the parameters."""
     spec = class_.spec
     if len(spec.controller) > CONTROLLER_MAX:
-        faults.too_long("spec.controller", CONTROLLER_MAX)
-    validate_domain_path(spec.controller, "spec.controller", faults)
+        errors.too_long("spec.controller", CONTROLLER_MAX)
+    validate_domain_path(spec.controller, "spec.controller", errors)
     if spec.HasField("parameters"):
-        _validate_parameters(spec.parameters, "spec.parameters", faults)
+        _validate_parameters(spec.parameters, "spec.parameters", errors)
 
 
-def _validate_parameters(parameters: networking.IngressClassParametersReference, path: str, faults: Faults) -> None:
-    _validate_reference(parameters, path, faults)
+def _validate_parameters(parameters: networking.IngressClassParametersReference, path: str, errors: Faults) -> None:
+    _validate_reference(parameters, path, errors)
     scope, namespace, at = parameters.scope, parameters.namespace, f"{path}.namespace"
     if scope not in SCOPES:
-        faults.not_supported(f"{path}.scope", scope, SCOPES)
+        errors.not_supported(f"{path}.scope", scope, SCOPES)
     elif scope == "Cluster":
         if parameters.HasField("namespace"):
-            faults.forbidden(at, "`parameters.scope` is set to 'Cluster'")
+            errors.forbidden(at, "`parameters.scope` is set to 'Cluster'")
     elif not parameters.HasField("namespace"):
-        faults.required(at, "`parameters.scope` is set to 'Namespace'")
+        errors.required(at, "`parameters.scope` is set to 'Namespace'")
     else:
-        faults.each_invalid(at, namespace, names.dns_label(namespace))
+        errors.each_invalid(at, namespace, names.dns_label(namespace))
 
 
-def validate_ingress_class_update(new: networking.IngressClass, old: networking.IngressClass, faults: Faults) -> None:
+def validate_ingress_class_update(new: networking.IngressClass, old: networking.IngressClass, errors: Faults) -> None:
     """The controller cannot change."""
-    faults.immutable("spec.controller", new.spec.controller, old.spec.controller)
+    errors.immutable("spec.controller", new.spec.controller, old.spec.controller)

@@ -10,21 +10,21 @@ from protos.k8s.core_v1_pb2 import ResourceRequirements
 from protos.k8s.node_v1_pb2 import RuntimeClass
 
 
-def validate_runtime_class(class_: RuntimeClass, faults: Faults) -> None:
+def validate_runtime_class(class_: RuntimeClass, errors: Faults) -> None:
     """Check the handler name, the pod overhead and the scheduling constraints."""
     if class_.handler:
-        faults.each_invalid("handler", class_.handler, names.dns_label(class_.handler))
+        errors.each_invalid("handler", class_.handler, names.dns_label(class_.handler))
     else:
-        faults.required("handler")
-    validate_requirements(ResourceRequirements(limits=class_.overhead.podFixed), "overhead", faults)
-    validate_labels(class_.scheduling.nodeSelector, "scheduling.nodeSelector", faults)
-    validate_tolerations(class_.scheduling.tolerations, "scheduling.tolerations", faults)
+        errors.required("handler")
+    validate_requirements(ResourceRequirements(limits=class_.overhead.podFixed), "overhead", errors)
+    validate_labels(class_.scheduling.nodeSelector, "scheduling.nodeSelector", errors)
+    validate_tolerations(class_.scheduling.tolerations, "scheduling.tolerations", errors)
     for index, toleration in enumerate(class_.scheduling.tolerations):
         if any(equal(toleration, other) for other in class_.scheduling.tolerations[:index]):
-            faults.duplicate(f"scheduling.tolerations[{index}]", toleration.key)
+            errors.duplicate(f"scheduling.tolerations[{index}]", toleration.key)
 
 
-def validate_runtime_class_update(new: RuntimeClass, old: RuntimeClass, faults: Faults) -> None:
+def validate_runtime_class_update(new: RuntimeClass, old: RuntimeClass, errors: Faults) -> None:
     """The handler cannot change, because pods run with it."""
     if new.handler != old.handler:
-        faults.invalid("handler", new.handler, "field is immutable")
+        errors.invalid("handler", new.handler, "field is immutable")

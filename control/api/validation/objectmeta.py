@@ -15,152 +15,152 @@ FINALIZERS = ("kubernetes", "orphan", "foregroundDeletion")
 """Finalizers that need no domain."""
 
 
-def validate_meta(meta: ObjectMeta, kind: Kind, faults: Faults) -> None:
+def validate_meta(meta: ObjectMeta, kind: Kind, errors: Faults) -> None:
     """Check names, labels, annotations, owner references and finalizers."""
     rule = load(kind.names)
     if meta.generateName:
         prefix = meta.generateName
         masked = f"{prefix[:-2]}a" if len(prefix) > 1 and prefix.endswith("-") else prefix
-        faults.each_invalid("metadata.generateName", prefix, rule(masked))
+        errors.each_invalid("metadata.generateName", prefix, rule(masked))
     if meta.name:
-        faults.each_invalid("metadata.name", meta.name, rule(meta.name))
+        errors.each_invalid("metadata.name", meta.name, rule(meta.name))
     elif not meta.generateName:
-        faults.required("metadata.name", "name or generateName is required")
-    _validate_namespace(meta, kind, faults)
-    validate_labels(meta.labels, "metadata.labels", faults)
-    validate_annotations(meta.annotations, "metadata.annotations", faults)
-    _validate_owners(meta, faults)
-    _validate_finalizers(meta.finalizers, kind, faults)
+        errors.required("metadata.name", "name or generateName is required")
+    _validate_namespace(meta, kind, errors)
+    validate_labels(meta.labels, "metadata.labels", errors)
+    validate_annotations(meta.annotations, "metadata.annotations", errors)
+    _validate_owners(meta, errors)
+    _validate_finalizers(meta.finalizers, kind, errors)
 
 
-def _validate_namespace(meta: ObjectMeta, kind: Kind, faults: Faults) -> None:
+def _validate_namespace(meta: ObjectMeta, kind: Kind, errors: Faults) -> None:
     if not kind.namespaced:
         if meta.namespace:
-            faults.forbidden("metadata.namespace", "not allowed on this type")
+            errors.forbidden("metadata.namespace", "not allowed on this type")
     elif not meta.namespace:
-        faults.required("metadata.namespace")
+        errors.required("metadata.namespace")
     else:
-        faults.each_invalid("metadata.namespace", meta.namespace, names.dns_label(meta.namespace))
+        errors.each_invalid("metadata.namespace", meta.namespace, names.dns_label(meta.namespace))
 
 
-def validate_labels(labels: Mapping[str, str], path: str, faults: Faults) -> None:
+def validate_labels(labels: Mapping[str, str], path: str, errors: Faults) -> None:
     """Keys must be qualified names, and values must have the syntax of label values."""
     for key, value in labels.items():
-        faults.each_invalid(path, key, names.qualified(key))
-        faults.each_invalid(path, value, names.label_value(value))
+        errors.each_invalid(path, key, names.qualified(key))
+        errors.each_invalid(path, value, names.label_value(value))
 
 
-def validate_annotations(annotations: Mapping[str, str], path: str, faults: Faults) -> None:
+def validate_annotations(annotations: Mapping[str, str], path: str, errors: Faults) -> None:
     """Keys must be qualified names. All annotations together have at most 256 KiB."""
     for key in annotations:
-        faults.each_invalid(path, key, names.qualified(key.lower()))
+        errors.each_invalid(path, key, names.qualified(key.lower()))
     if sum(len(key.encode()) + len(value.encode()) for key, value in annotations.items()) > ANNOTATIONS_BYTES_MAX:
-        faults.too_long(path, ANNOTATIONS_BYTES_MAX)
+        errors.too_long(path, ANNOTATIONS_BYTES_MAX)
 
 
-def _validate_owners(meta: ObjectMeta, faults: Faults) -> None:
+def _validate_owners(meta: ObjectMeta, errors: Faults) -> None:
     path, controller = "metadata.ownerReferences", ""
     for owner in meta.ownerReferences:
         if not owner.apiVersion:
-            faults.invalid(f"{path}.apiVersion", "", "version must not be empty")
+            errors.invalid(f"{path}.apiVersion", "", "version must not be empty")
         for name in ("kind", "name", "uid"):
             if not getattr(owner, name):
-                faults.invalid(f"{path}.{name}", "", "must not be empty")
+                errors.invalid(f"{path}.{name}", "", "must not be empty")
         if (owner.apiVersion, owner.kind) == ("v1", "Event"):
-            faults.invalid(path, owner, "/v1, Kind=Event is disallowed from being an owner")
+            errors.invalid(path, owner, "/v1, Kind=Event is disallowed from being an owner")
         if owner.controller and controller:
             both = f"{controller} and {owner.kind}/{owner.name}"
             message = f'Only one reference can have Controller set to true. Found "true" in references for {both}'
-            faults.invalid(path, meta.ownerReferences, message)
+            errors.invalid(path, meta.ownerReferences, message)
         elif owner.controller:
             controller = f"{owner.kind}/{owner.name}"
 
 
-def _validate_finalizers(finalizers: Sequence[str], kind: Kind, faults: Faults) -> None:
+def _validate_finalizers(finalizers: Sequence[str], kind: Kind, errors: Faults) -> None:
     path = "metadata.finalizers"
     for finalizer in finalizers:
-        faults.each_invalid(path, finalizer, names.qualified(finalizer))
+        errors.each_invalid(path, finalizer, names.qualified(finalizer))
     if {"orphan", "foregroundDeletion"} <= set(finalizers):
         message = "finalizer orphan and foregroundDeletion cannot be both set"
-        faults.invalid(path, list(finalizers), message)
+        errors.invalid(path, list(finalizers), message)
     for index, finalizer in enumerate(() if kind.custom else finalizers):  # old operators use bare names
-        validate_finalizer_domain(finalizer, f"{path}[{index}]", faults)
+        validate_finalizer_domain(finalizer, f"{path}[{index}]", errors)
 
 
-def validate_finalizer_domain(finalizer: str, path: str, faults: Faults) -> None:
+def validate_finalizer_domain(finalizer: str, path: str, errors: Faults) -> None:
     """A finalizer must be a standard one, or begin with a domain."""
     if "/" not in finalizer and finalizer not in FINALIZERS:
-        faults.invalid(path, finalizer, "name is neither a standard finalizer name nor is it fully qualified")
+        errors.invalid(path, finalizer, "name is neither a standard finalizer name nor is it fully qualified")
 
 
-def validate_managed_fields(meta: ObjectMeta, faults: Faults) -> None:
+def validate_managed_fields(meta: ObjectMeta, errors: Faults) -> None:
     """Check the names in entries of managedFields."""
     for index, entry in enumerate(meta.managedFields):
         path = f"metadata.managedFields[{index}]"
-        validate_field_manager(entry.manager, f"{path}.manager", faults)
+        validate_field_manager(entry.manager, f"{path}.manager", errors)
         if len(entry.subresource.encode()) > SUBRESOURCE_BYTES_MAX:
-            faults.too_long(f"{path}.subresource", SUBRESOURCE_BYTES_MAX)
+            errors.too_long(f"{path}.subresource", SUBRESOURCE_BYTES_MAX)
 
 
-def validate_field_manager(name: str, path: str, faults: Faults) -> None:
+def validate_field_manager(name: str, path: str, errors: Faults) -> None:
     """The name of a field manager is short and printable."""
     if len(name.encode()) > MANAGER_BYTES_MAX:
-        faults.too_long(path, MANAGER_BYTES_MAX)
+        errors.too_long(path, MANAGER_BYTES_MAX)
     for index, char in enumerate(name[:MANAGER_BYTES_MAX]):
         if not char.isprintable():
-            faults.invalid(
+            errors.invalid(
                 path, name, f"invalid character U+{ord(char):04X} (at position {len(name[:index].encode())})"
             )
 
 
-def validate_selector(selector: LabelSelector, path: str, faults: Faults) -> None:
+def validate_selector(selector: LabelSelector, path: str, errors: Faults) -> None:
     """Check the labels, operators and values of a LabelSelector."""
-    validate_labels(selector.matchLabels, f"{path}.matchLabels", faults)
+    validate_labels(selector.matchLabels, f"{path}.matchLabels", errors)
     for index, term in enumerate(selector.matchExpressions):
-        validate_requirement(term, f"{path}.matchExpressions[{index}]", SELECTOR_OPERATORS, faults)
+        validate_requirement(term, f"{path}.matchExpressions[{index}]", SELECTOR_OPERATORS, errors)
 
 
 def validate_requirement(
     term: LabelSelectorRequirement | NodeSelectorRequirement,
     path: str,
     operators: Sequence[str],
-    faults: Faults,
+    errors: Faults,
     any_values: bool = False,
 ) -> None:
     """Check one selector requirement: its operator, its number of values, its key and, unless ``any_values``, the
     syntax of the values."""
     if term.operator not in operators:
-        faults.invalid(f"{path}.operator", term.operator, "not a valid selector operator")
+        errors.invalid(f"{path}.operator", term.operator, "not a valid selector operator")
     elif term.operator in ("In", "NotIn") and not term.values:
-        faults.required(f"{path}.values", "must be specified when `operator` is 'In' or 'NotIn'")
+        errors.required(f"{path}.values", "must be specified when `operator` is 'In' or 'NotIn'")
     elif term.operator in ("Exists", "DoesNotExist") and term.values:
-        faults.forbidden(f"{path}.values", "may not be specified when `operator` is 'Exists' or 'DoesNotExist'")
+        errors.forbidden(f"{path}.values", "may not be specified when `operator` is 'Exists' or 'DoesNotExist'")
     elif term.operator in ("Gt", "Lt") and len(term.values) != 1:
-        faults.required(f"{path}.values", "must be specified single value when `operator` is 'Lt' or 'Gt'")
-    faults.each_invalid(f"{path}.key", term.key, names.qualified(term.key))
+        errors.required(f"{path}.values", "must be specified single value when `operator` is 'Lt' or 'Gt'")
+    errors.each_invalid(f"{path}.key", term.key, names.qualified(term.key))
     for index, value in enumerate(() if any_values else term.values):
-        faults.each_invalid(f"{path}.values[{index}]", value, names.label_value(value))
+        errors.each_invalid(f"{path}.values[{index}]", value, names.label_value(value))
 
 
-def validate_domain_path(text: str, path: str, faults: Faults) -> None:
+def validate_domain_path(text: str, path: str, errors: Faults) -> None:
     """Check a ``domain/path``, which names a controller."""
     domain, _, rest = text.partition("/")
     if not text:
-        faults.required(path)
+        errors.required(path)
     elif not domain or not rest:
-        faults.invalid(path, text, 'must be a domain-prefixed path (such as "acme.io/foo")')
+        errors.invalid(path, text, 'must be a domain-prefixed path (such as "acme.io/foo")')
     else:
-        faults.each_invalid(path, domain, names.dns_subdomain(domain))
-        faults.each_invalid(path, rest, names.url_path(rest))
+        errors.each_invalid(path, domain, names.dns_subdomain(domain))
+        errors.each_invalid(path, rest, names.url_path(rest))
 
 
-def validate_meta_update(new: ObjectMeta, old: ObjectMeta, faults: Faults) -> None:
+def validate_meta_update(new: ObjectMeta, old: ObjectMeta, errors: Faults) -> None:
     """The fields that identify an object cannot change. An object that is being deleted gets no new finalizers."""
     if old.HasField("deletionTimestamp"):
         added = sorted({*new.finalizers} - {*old.finalizers})
         if added:
             go_list = "[]string{" + ", ".join(f'"{item}"' for item in added) + "}"
             message = f"no new finalizers can be added if the object is being deleted, found new finalizers {go_list}"
-            faults.forbidden("metadata.finalizers", message)
+            errors.forbidden("metadata.finalizers", message)
     for name in ("name", "namespace", "uid", "creationTimestamp"):
-        faults.immutable(f"metadata.{name}", getattr(new, name), getattr(old, name))
+        errors.immutable(f"metadata.{name}", getattr(new, name), getattr(old, name))

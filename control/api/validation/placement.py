@@ -17,149 +17,149 @@ REQUIRED, PREFERRED = (
 ACTIONS = ("DoNotSchedule", "ScheduleAnyway")
 
 
-def validate_tolerations(tolerations: Iterable[core.Toleration], path: str, faults: Faults) -> None:
+def validate_tolerations(tolerations: Iterable[core.Toleration], path: str, errors: Faults) -> None:
     """Check each toleration."""
     for index, toleration in enumerate(tolerations):
-        _validate_toleration(toleration, f"{path}[{index}]", faults)
+        _validate_toleration(toleration, f"{path}[{index}]", errors)
 
 
-def _validate_toleration(toleration: core.Toleration, path: str, faults: Faults) -> None:
+def _validate_toleration(toleration: core.Toleration, path: str, errors: Faults) -> None:
     operator = toleration.operator
     if toleration.key:
-        faults.each_invalid(f"{path}.key", toleration.key, names.qualified(toleration.key))
+        errors.each_invalid(f"{path}.key", toleration.key, names.qualified(toleration.key))
     elif operator != "Exists":
         detail = 'operator must be Exists when `key` is empty, which means "match all values and all keys"'
-        faults.invalid(f"{path}.operator", operator, detail)
+        errors.invalid(f"{path}.operator", operator, detail)
     if toleration.HasField("tolerationSeconds") and toleration.effect != "NoExecute":
         detail = "effect must be 'NoExecute' when `tolerationSeconds` is set"
-        faults.invalid(f"{path}.effect", toleration.effect, detail)
+        errors.invalid(f"{path}.effect", toleration.effect, detail)
     if operator in ("", "Equal"):
         problems = names.label_value(toleration.value)
         if problems:
-            faults.invalid(f"{path}.operator", toleration.value, ";".join(problems))
+            errors.invalid(f"{path}.operator", toleration.value, ";".join(problems))
     elif operator != "Exists":
-        faults.not_supported(f"{path}.operator", operator, ("Equal", "Exists"))
+        errors.not_supported(f"{path}.operator", operator, ("Equal", "Exists"))
     elif toleration.value:
-        faults.invalid(f"{path}.operator", toleration.value, "value must be empty when `operator` is 'Exists'")
-    faults.one_of(f"{path}.effect", toleration.effect, EFFECTS, required=False, in_order=True)
+        errors.invalid(f"{path}.operator", toleration.value, "value must be empty when `operator` is 'Exists'")
+    errors.one_of(f"{path}.effect", toleration.effect, EFFECTS, required=False, in_order=True)
 
 
-def validate_spread(constraints: Sequence[core.TopologySpreadConstraint], path: str, faults: Faults) -> None:
+def validate_spread(constraints: Sequence[core.TopologySpreadConstraint], path: str, errors: Faults) -> None:
     """Check topology spread constraints, which must be unique by topology key and action."""
     pairs = [(constraint.topologyKey, constraint.whenUnsatisfiable) for constraint in constraints]
     for index, constraint in enumerate(constraints):
         at = f"{path}[{index}]"
         if constraint.maxSkew <= 0:
-            faults.invalid(f"{at}.maxSkew", constraint.maxSkew, "must be greater than zero")
+            errors.invalid(f"{at}.maxSkew", constraint.maxSkew, "must be greater than zero")
         if not constraint.topologyKey:
-            faults.required(f"{at}.topologyKey", "can not be empty")
+            errors.required(f"{at}.topologyKey", "can not be empty")
         if constraint.whenUnsatisfiable not in ACTIONS:
-            faults.not_supported(f"{at}.whenUnsatisfiable", constraint.whenUnsatisfiable, ACTIONS)
+            errors.not_supported(f"{at}.whenUnsatisfiable", constraint.whenUnsatisfiable, ACTIONS)
         if pairs[index] in pairs[index + 1 :]:
             pair = f"{{{constraint.topologyKey}, {constraint.whenUnsatisfiable}}}"
-            faults.duplicate(f"{at}.{{topologyKey, whenUnsatisfiable}}", pair)
-        _validate_domains(constraint, f"{at}.minDomains", faults)
+            errors.duplicate(f"{at}.{{topologyKey, whenUnsatisfiable}}", pair)
+        _validate_domains(constraint, f"{at}.minDomains", errors)
         for name in ("nodeAffinityPolicy", "nodeTaintsPolicy"):
             if constraint.HasField(name) and getattr(constraint, name) not in ("Honor", "Ignore"):
-                faults.not_supported(f"{at}.{name}", getattr(constraint, name), ("Honor", "Ignore"))
-        _validate_label_keys(constraint, at, faults)
-        validate_selector(constraint.labelSelector, f"{at}.labelSelector", faults)
+                errors.not_supported(f"{at}.{name}", getattr(constraint, name), ("Honor", "Ignore"))
+        _validate_label_keys(constraint, at, errors)
+        validate_selector(constraint.labelSelector, f"{at}.labelSelector", errors)
 
 
-def _validate_domains(constraint: core.TopologySpreadConstraint, path: str, faults: Faults) -> None:
+def _validate_domains(constraint: core.TopologySpreadConstraint, path: str, errors: Faults) -> None:
     if not constraint.HasField("minDomains"):
         return
     if constraint.minDomains <= 0:
-        faults.invalid(path, constraint.minDomains, "must be greater than zero")
+        errors.invalid(path, constraint.minDomains, "must be greater than zero")
     if constraint.whenUnsatisfiable != "DoNotSchedule":
         action = constraint.whenUnsatisfiable
         detail = f"can only use minDomains if whenUnsatisfiable=DoNotSchedule, not {action}"
-        faults.invalid(path, constraint.minDomains, detail)
+        errors.invalid(path, constraint.minDomains, detail)
 
 
-def _validate_label_keys(term: core.TopologySpreadConstraint | core.PodAffinityTerm, path: str, faults: Faults) -> None:
+def _validate_label_keys(term: core.TopologySpreadConstraint | core.PodAffinityTerm, path: str, errors: Faults) -> None:
     """Check ``matchLabelKeys`` and ``mismatchLabelKeys``, whose values come from the pod's own labels."""
     mismatched = term.mismatchLabelKeys if isinstance(term, core.PodAffinityTerm) else []
     for name, keys in (("matchLabelKeys", term.matchLabelKeys), ("mismatchLabelKeys", mismatched)):
         if keys and not term.HasField("labelSelector"):
-            faults.forbidden(f"{path}.{name}", "must not be specified when labelSelector is not set")
+            errors.forbidden(f"{path}.{name}", "must not be specified when labelSelector is not set")
             continue
         for index, key in enumerate(keys):
-            faults.each_invalid(f"{path}.{name}[{index}]", key, names.qualified(key))
-    _validate_selected_twice(term.matchLabelKeys, term.labelSelector, path, faults)
+            errors.each_invalid(f"{path}.{name}[{index}]", key, names.qualified(key))
+    _validate_selected_twice(term.matchLabelKeys, term.labelSelector, path, errors)
     for index, key in enumerate(term.matchLabelKeys):
         if key in mismatched:
-            faults.invalid(
+            errors.invalid(
                 f"{path}.matchLabelKeys[{index}]", key, "exists in both matchLabelKeys and mismatchLabelKeys"
             )
 
 
-def _validate_selected_twice(keys: Sequence[str], selector: LabelSelector, path: str, faults: Faults) -> None:
+def _validate_selected_twice(keys: Sequence[str], selector: LabelSelector, path: str, errors: Faults) -> None:
     seen = {*selector.matchLabels}
     for condition in selector.matchExpressions:
         if condition.key in keys and condition.key in seen:
             message = "exists in both matchLabelKeys and labelSelector"
-            faults.invalid(f"{path}[{[*keys].index(condition.key)}]", condition.key, message)
+            errors.invalid(f"{path}[{[*keys].index(condition.key)}]", condition.key, message)
         seen.add(condition.key)
 
 
-def validate_affinity(affinity: core.Affinity, path: str, faults: Faults) -> None:
+def validate_affinity(affinity: core.Affinity, path: str, errors: Faults) -> None:
     """Check node affinity, pod affinity and pod anti-affinity."""
     nodes, at = affinity.nodeAffinity, f"{path}.nodeAffinity"
     if nodes.HasField(REQUIRED):
-        validate_node_selector(nodes.requiredDuringSchedulingIgnoredDuringExecution, f"{at}.{REQUIRED}", faults)
+        validate_node_selector(nodes.requiredDuringSchedulingIgnoredDuringExecution, f"{at}.{REQUIRED}", errors)
     for index, preferred in enumerate(nodes.preferredDuringSchedulingIgnoredDuringExecution):
-        _validate_weight(preferred.weight, f"{at}.{PREFERRED}[{index}]", faults)
-        _validate_node_term(preferred.preference, f"{at}.{PREFERRED}[{index}].preference", faults, any_values=True)
-    _validate_pod_affinity(affinity.podAffinity, f"{path}.podAffinity", faults)
-    _validate_pod_affinity(affinity.podAntiAffinity, f"{path}.podAntiAffinity", faults)
+        _validate_weight(preferred.weight, f"{at}.{PREFERRED}[{index}]", errors)
+        _validate_node_term(preferred.preference, f"{at}.{PREFERRED}[{index}].preference", errors, any_values=True)
+    _validate_pod_affinity(affinity.podAffinity, f"{path}.podAffinity", errors)
+    _validate_pod_affinity(affinity.podAntiAffinity, f"{path}.podAntiAffinity", errors)
 
 
-def validate_node_selector(selector: core.NodeSelector, path: str, faults: Faults) -> None:
+def validate_node_selector(selector: core.NodeSelector, path: str, errors: Faults) -> None:
     """Check each term of a selector. At least one term is required."""
     if not selector.nodeSelectorTerms:
-        faults.required(f"{path}.nodeSelectorTerms", "must have at least one node selector term")
+        errors.required(f"{path}.nodeSelectorTerms", "must have at least one node selector term")
     for index, term in enumerate(selector.nodeSelectorTerms):
-        _validate_node_term(term, f"{path}.nodeSelectorTerms[{index}]", faults)
+        _validate_node_term(term, f"{path}.nodeSelectorTerms[{index}]", errors)
 
 
-def _validate_node_term(term: core.NodeSelectorTerm, path: str, faults: Faults, any_values: bool = False) -> None:
+def _validate_node_term(term: core.NodeSelectorTerm, path: str, errors: Faults, any_values: bool = False) -> None:
     for index, condition in enumerate(term.matchExpressions):
-        validate_requirement(condition, f"{path}.matchExpressions[{index}]", NODE_OPERATORS, faults, any_values)
+        validate_requirement(condition, f"{path}.matchExpressions[{index}]", NODE_OPERATORS, errors, any_values)
     for index, condition in enumerate(term.matchFields):
         at = f"{path}.matchFields[{index}]"
         if condition.operator not in ("In", "NotIn"):
-            faults.invalid(f"{at}.operator", condition.operator, "not a valid selector operator")
+            errors.invalid(f"{at}.operator", condition.operator, "not a valid selector operator")
         elif len(condition.values) != 1:
             message = "must be only one value when `operator` is 'In' or 'NotIn' for node field selector"
-            faults.required(f"{at}.values", message)
+            errors.required(f"{at}.values", message)
         if condition.key != "metadata.name":
-            faults.invalid(f"{at}.key", condition.key, "not a valid field selector key")
+            errors.invalid(f"{at}.key", condition.key, "not a valid field selector key")
             continue
         for number, value in enumerate(condition.values):
-            faults.each_invalid(f"{at}.values[{number}]", value, names.dns_subdomain(value))
+            errors.each_invalid(f"{at}.values[{number}]", value, names.dns_subdomain(value))
 
 
-def _validate_pod_affinity(affinity: core.PodAffinity | core.PodAntiAffinity, path: str, faults: Faults) -> None:
+def _validate_pod_affinity(affinity: core.PodAffinity | core.PodAntiAffinity, path: str, errors: Faults) -> None:
     for index, term in enumerate(affinity.requiredDuringSchedulingIgnoredDuringExecution):
-        _validate_pod_term(term, f"{path}.{REQUIRED}[{index}]", faults)
+        _validate_pod_term(term, f"{path}.{REQUIRED}[{index}]", errors)
     for index, preferred in enumerate(affinity.preferredDuringSchedulingIgnoredDuringExecution):
         at = f"{path}.{PREFERRED}[{index}]"
-        _validate_weight(preferred.weight, at, faults)
-        _validate_pod_term(preferred.podAffinityTerm, f"{at}.podAffinityTerm", faults)
+        _validate_weight(preferred.weight, at, errors)
+        _validate_pod_term(preferred.podAffinityTerm, f"{at}.podAffinityTerm", errors)
 
 
-def _validate_pod_term(term: core.PodAffinityTerm, path: str, faults: Faults) -> None:
+def _validate_pod_term(term: core.PodAffinityTerm, path: str, errors: Faults) -> None:
     for name in ("labelSelector", "namespaceSelector"):
-        validate_selector(getattr(term, name), f"{path}.{name}", faults)
+        validate_selector(getattr(term, name), f"{path}.{name}", errors)
     for namespace in term.namespaces:
-        faults.each_invalid(f"{path}.namespace", namespace, names.dns_label(namespace))
-    _validate_label_keys(term, path, faults)
+        errors.each_invalid(f"{path}.namespace", namespace, names.dns_label(namespace))
+    _validate_label_keys(term, path, errors)
     if not term.topologyKey:
-        faults.required(f"{path}.topologyKey", "can not be empty")
-    faults.each_invalid(f"{path}.topologyKey", term.topologyKey, names.qualified(term.topologyKey))
+        errors.required(f"{path}.topologyKey", "can not be empty")
+    errors.each_invalid(f"{path}.topologyKey", term.topologyKey, names.qualified(term.topologyKey))
 
 
-def _validate_weight(weight: int, path: str, faults: Faults) -> None:
+def _validate_weight(weight: int, path: str, errors: Faults) -> None:
     if not 1 <= weight <= 100:
-        faults.invalid(f"{path}.weight", weight, "must be in the range 1-100")
+        errors.invalid(f"{path}.weight", weight, "must be in the range 1-100")

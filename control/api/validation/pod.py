@@ -40,107 +40,107 @@ APPARMOR = "container.apparmor.security.beta.kubernetes.io/"
 """Annotations that are validated, or their prefixes."""
 
 
-def validate_pod(pod: core.Pod, faults: Faults) -> None:
+def validate_pod(pod: core.Pod, errors: Faults) -> None:
     """Check a pod whose defaults are set."""
     spec = pod.spec
-    _validate_annotations(pod.metadata.annotations, spec, "metadata.annotations", faults)
-    validate_pod_spec(spec, "spec", faults, pod)
+    _validate_annotations(pod.metadata.annotations, spec, "metadata.annotations", errors)
+    validate_pod_spec(spec, "spec", errors, pod)
     if not spec.serviceAccountName:
         for index, volume in enumerate(spec.volumes):
             for number, source in enumerate(volume.volumeSource.projected.sources):
                 if source.HasField("serviceAccountToken"):
                     at = f"spec.volumes[{index}].projected.sources[{number}].serviceAccountToken"
-                    faults.forbidden(at, "must not be specified when serviceAccountName is not set")
-    validate_images(spec, "spec", faults)
+                    errors.forbidden(at, "must not be specified when serviceAccountName is not set")
+    validate_images(spec, "spec", errors)
 
 
-def validate_new_pod(pod: core.Pod, faults: Faults) -> None:
+def validate_new_pod(pod: core.Pod, errors: Faults) -> None:
     """Check the fields that cannot be set when a pod is created."""
     if pod.spec.ephemeralContainers:
-        faults.forbidden("spec.ephemeralContainers", "cannot be set on create")
+        errors.forbidden("spec.ephemeralContainers", "cannot be set on create")
     if pod.spec.nodeName and pod.spec.schedulingGates:
-        faults.forbidden("spec.nodeName", "cannot be set until all schedulingGates have been cleared")
+        errors.forbidden("spec.nodeName", "cannot be set until all schedulingGates have been cleared")
 
 
-def validate_template(template: core.PodTemplateSpec, path: str, faults: Faults) -> None:
+def validate_template(template: core.PodTemplateSpec, path: str, errors: Faults) -> None:
     """Check the template from which a workload creates its pods."""
-    validate_labels(template.metadata.labels, f"{path}.labels", faults)
-    validate_annotations(template.metadata.annotations, f"{path}.annotations", faults)
-    _validate_annotations(template.metadata.annotations, template.spec, f"{path}.annotations", faults)
-    validate_pod_spec(template.spec, f"{path}.spec", faults)
+    validate_labels(template.metadata.labels, f"{path}.labels", errors)
+    validate_annotations(template.metadata.annotations, f"{path}.annotations", errors)
+    _validate_annotations(template.metadata.annotations, template.spec, f"{path}.annotations", errors)
+    validate_pod_spec(template.spec, f"{path}.spec", errors)
     if template.spec.ephemeralContainers:
-        faults.forbidden(f"{path}.spec.ephemeralContainers", "ephemeral containers not allowed in pod template")
+        errors.forbidden(f"{path}.spec.ephemeralContainers", "ephemeral containers not allowed in pod template")
 
 
-def _validate_annotations(annotations: Mapping[str, str], spec: core.PodSpec, path: str, faults: Faults) -> None:
+def _validate_annotations(annotations: Mapping[str, str], spec: core.PodSpec, path: str, errors: Faults) -> None:
     if MIRROR in annotations and not spec.nodeName:
         message = "must set spec.nodeName if mirror pod annotation is set"
-        faults.invalid(f"{path}[{MIRROR}]", annotations[MIRROR], message)
+        errors.invalid(f"{path}[{MIRROR}]", annotations[MIRROR], message)
     cost = annotations.get(DELETION_COST, "0")
     if not re.fullmatch("0|-?[1-9][0-9]{0,9}", cost) or not -(2**31) <= int(cost) < 2**31:
-        faults.invalid(f"{path}[{DELETION_COST}]", cost, "must be a 32bit integer")
+        errors.invalid(f"{path}[{DELETION_COST}]", cost, "must be a 32bit integer")
     for key in annotations:
         name = key.removeprefix(APPARMOR)
         if name != key and name not in {container.name for _, container in all_containers(spec, "")}:
-            faults.invalid(f"{path}[{key}]", name, "container not found")
+            errors.invalid(f"{path}[{key}]", name, "container not found")
 
 
-def validate_pod_spec(spec: core.PodSpec, path: str, faults: Faults, pod: core.Pod | None = None) -> None:
+def validate_pod_spec(spec: core.PodSpec, path: str, errors: Faults, pod: core.Pod | None = None) -> None:
     """Check everything below ``spec``. ``pod`` is None for a template."""
-    volumes = validate_volumes(spec.volumes, f"{path}.volumes", faults, pod.metadata.name if pod else "")
-    _validate_claims(spec, f"{path}.resourceClaims", faults)
+    volumes = validate_volumes(spec.volumes, f"{path}.volumes", errors, pod.metadata.name if pod else "")
+    _validate_claims(spec, f"{path}.resourceClaims", errors)
     claims = frozenset(claim.name for claim in spec.resourceClaims if claim.name)
-    validate_containers(Pod(volumes, claims, spec), path, faults)
-    _validate_resources(spec, f"{path}.resources", faults)
-    validate_network(spec, path, faults, pod is not None)
-    faults.one_of(f"{path}.restartPolicy", spec.restartPolicy, RESTART_POLICIES, in_order=True)
-    faults.one_of(f"{path}.dnsPolicy", spec.dnsPolicy, DNS_POLICIES, in_order=True)
-    validate_labels(spec.nodeSelector, f"{path}.nodeSelector", faults)
-    validate_pod_security(spec, path, faults)
-    validate_affinity(spec.affinity, f"{path}.affinity", faults)
-    _validate_dns(spec, f"{path}.dnsConfig", faults)
-    _validate_gates(spec, path, faults)
-    validate_spread(spec.topologySpreadConstraints, f"{path}.topologySpreadConstraints", faults)
-    _validate_users(spec, path, faults)
-    _validate_hostname(spec, f"{path}.hostnameOverride", faults)
-    _validate_names(spec, path, faults)
+    validate_containers(Pod(volumes, claims, spec), path, errors)
+    _validate_resources(spec, f"{path}.resources", errors)
+    validate_network(spec, path, errors, pod is not None)
+    errors.one_of(f"{path}.restartPolicy", spec.restartPolicy, RESTART_POLICIES, in_order=True)
+    errors.one_of(f"{path}.dnsPolicy", spec.dnsPolicy, DNS_POLICIES, in_order=True)
+    validate_labels(spec.nodeSelector, f"{path}.nodeSelector", errors)
+    validate_pod_security(spec, path, errors)
+    validate_affinity(spec.affinity, f"{path}.affinity", errors)
+    _validate_dns(spec, f"{path}.dnsConfig", errors)
+    _validate_gates(spec, path, errors)
+    validate_spread(spec.topologySpreadConstraints, f"{path}.topologySpreadConstraints", errors)
+    _validate_users(spec, path, errors)
+    _validate_hostname(spec, f"{path}.hostnameOverride", errors)
+    _validate_names(spec, path, errors)
     for at, container in all_containers(spec, path):
-        validate_env_volumes(container.env, spec.volumes, f"{at}.env", faults)
+        validate_env_volumes(container.env, spec.volumes, f"{at}.env", errors)
 
 
-def _validate_claims(spec: core.PodSpec, path: str, faults: Faults) -> None:
+def _validate_claims(spec: core.PodSpec, path: str, errors: Faults) -> None:
     """Check the pod's resource claims. Each names either a ResourceClaim or a ResourceClaimTemplate."""
     seen: set[str] = set()
     for index, claim in enumerate(spec.resourceClaims):
         at = f"{path}[{index}]"
-        faults.unique_name(f"{at}.name", claim.name, names.dns_label, seen)
+        errors.unique_name(f"{at}.name", claim.name, names.dns_label, seen)
         sources = [name for name in ("resourceClaimName", "resourceClaimTemplateName") if claim.HasField(name)]
         if len(sources) > 1:
             message = "at most one of `resourceClaimName` or `resourceClaimTemplateName` may be specified"
-            faults.invalid(at, go_form(claim), message)
+            errors.invalid(at, go_form(claim), message)
         if not sources:
-            faults.invalid(at, go_form(claim), "must specify one of: `resourceClaimName`, `resourceClaimTemplateName`")
+            errors.invalid(at, go_form(claim), "must specify one of: `resourceClaimName`, `resourceClaimTemplateName`")
         for name in sources:
-            faults.each_invalid(f"{at}.{name}", getattr(claim, name), names.dns_subdomain(getattr(claim, name)))
+            errors.each_invalid(f"{at}.{name}", getattr(claim, name), names.dns_subdomain(getattr(claim, name)))
 
 
-def _validate_resources(spec: core.PodSpec, path: str, faults: Faults) -> None:
+def _validate_resources(spec: core.PodSpec, path: str, errors: Faults) -> None:
     """Check the pod-level resources, which its containers share."""
     if not spec.HasField("resources"):
         return
     if spec.os.name == "windows":
-        faults.forbidden(path, "may not be set for a windows pod")
+        errors.forbidden(path, "may not be set for a windows pod")
         return
     if spec.resources.claims:
-        faults.forbidden(f"{path}.claims", "claims may not be set for Resources at pod-level")
-    validate_requirements(spec.resources, path, faults, purpose="for pods")
+        errors.forbidden(f"{path}.claims", "claims may not be set for Resources at pod-level")
+    validate_requirements(spec.resources, path, errors, purpose="for pods")
     try:
-        _validate_containers_fit(spec, path, faults)
+        _validate_containers_fit(spec, path, errors)
     except QuantityError:
         pass  # already reported at the field of the quantity
 
 
-def _validate_containers_fit(spec: core.PodSpec, path: str, faults: Faults) -> None:
+def _validate_containers_fit(spec: core.PodSpec, path: str, errors: Faults) -> None:
     """The containers' requests and huge pages must fit the pod's in total, and their other limits individually."""
     pod = core.Pod(spec=spec)
     for field in ("requests", "limits"):
@@ -148,7 +148,7 @@ def _validate_containers_fit(spec: core.PodSpec, path: str, faults: Faults) -> N
         for name, value in sorted(amounts(pod_level).items()):
             if total.get(name, value) > value and (field == "requests" or name.startswith(HUGE_PAGES)):
                 aggregate = f"aggregate container {field} of {text_of(name, total[name])}"
-                faults.invalid(
+                errors.invalid(
                     f"{path}.{field}[{name}]", pod_level[name].string, f"must be greater than or equal to {aggregate}"
                 )
     pod_limits = amounts(spec.resources.limits)
@@ -157,105 +157,105 @@ def _validate_containers_fit(spec: core.PodSpec, path: str, faults: Faults) -> N
             if value > pod_limits.get(name, value):
                 message = f"must be less than or equal to pod limits of {spec.resources.limits[name].string}"
                 at = f"{path}.containers[{index}][{name}].limits"
-                faults.invalid(at, container.resources.limits[name].string, message)
+                errors.invalid(at, container.resources.limits[name].string, message)
 
 
-def _validate_dns(spec: core.PodSpec, path: str, faults: Faults) -> None:
+def _validate_dns(spec: core.PodSpec, path: str, errors: Faults) -> None:
     config = spec.dnsConfig
     if spec.dnsPolicy == "None" and not spec.HasField("dnsConfig"):
-        faults.required(path, "must provide `dnsConfig` when `dnsPolicy` is None")
+        errors.required(path, "must provide `dnsConfig` when `dnsPolicy` is None")
         return
     if spec.dnsPolicy == "None" and not config.nameservers:
-        faults.required(f"{path}.nameservers", "must provide at least one DNS nameserver when `dnsPolicy` is None")
+        errors.required(f"{path}.nameservers", "must provide at least one DNS nameserver when `dnsPolicy` is None")
         return
     if len(config.nameservers) > NAMESERVERS_MAX:
         detail = f"must not have more than {NAMESERVERS_MAX} nameservers"
-        faults.invalid(f"{path}.nameservers", list(config.nameservers), detail)
+        errors.invalid(f"{path}.nameservers", list(config.nameservers), detail)
     for index, address in enumerate(config.nameservers):
-        faults.each_invalid(f"{path}.nameservers[{index}]", address, names.ip(address))
+        errors.each_invalid(f"{path}.nameservers[{index}]", address, names.ip(address))
     if len(config.searches) > SEARCHES_MAX:
-        faults.invalid(
+        errors.invalid(
             f"{path}.searches", list(config.searches), f"must not have more than {SEARCHES_MAX} search paths"
         )
     if len(" ".join(config.searches)) > SEARCH_CHARS_MAX:
         detail = f"must not have more than {SEARCH_CHARS_MAX} characters (including spaces) in the search list"
-        faults.invalid(f"{path}.searches", list(config.searches), detail)
+        errors.invalid(f"{path}.searches", list(config.searches), detail)
     for index, search in enumerate(config.searches):
         bare = search.removesuffix(".")
-        faults.each_invalid(f"{path}.searches[{index}]", bare, names.dns_search(bare) if search != "." else ())
+        errors.each_invalid(f"{path}.searches[{index}]", bare, names.dns_search(bare) if search != "." else ())
     for index, option in enumerate(config.options):
         if not option.name:
-            faults.required(f"{path}.options[{index}]", "must not be empty")
+            errors.required(f"{path}.options[{index}]", "must not be empty")
         for name, text in (("name", option.name), ("value", option.value)):
             if not text.isprintable():
-                faults.invalid(f"{path}.options[{index}].{name}", text, "must not contain control characters")
+                errors.invalid(f"{path}.options[{index}].{name}", text, "must not contain control characters")
 
 
-def _validate_gates(spec: core.PodSpec, path: str, faults: Faults) -> None:
+def _validate_gates(spec: core.PodSpec, path: str, errors: Faults) -> None:
     """Check the readiness gates and the scheduling gates."""
     for index, gate in enumerate(spec.readinessGates):
         at = f"{path}.readinessGates[{index}].conditionType"
-        faults.each_invalid(at, gate.conditionType, names.qualified(gate.conditionType))
+        errors.each_invalid(at, gate.conditionType, names.qualified(gate.conditionType))
     seen = set()
     for index, scheduling_gate in enumerate(spec.schedulingGates):
         at, name = f"{path}.schedulingGates[{index}]", scheduling_gate.name
-        faults.each_invalid(at, name, names.qualified(name))
+        errors.each_invalid(at, name, names.qualified(name))
         if name in seen:
-            faults.duplicate(at, name)
+            errors.duplicate(at, name)
         seen.add(name)
 
 
-def _validate_users(spec: core.PodSpec, path: str, faults: Faults) -> None:
+def _validate_users(spec: core.PodSpec, path: str, errors: Faults) -> None:
     """A pod with its own user namespace cannot use host namespaces or raw block devices."""
     if not spec.HasField("hostUsers") or spec.hostUsers:
         return
     for field, name in (("hostNetwork", "hostNetwork"), ("hostPID", "HostPID"), ("hostIPC", "HostIPC")):
         if getattr(spec, field):
-            faults.forbidden(f"{path}.{name}", "when `hostUsers` is false")
+            errors.forbidden(f"{path}.{name}", "when `hostUsers` is false")
     for at, container in all_containers(spec, path):
         if container.volumeDevices:
-            faults.forbidden(f"{at}.volumeDevices", "when `hostUsers` is false")
+            errors.forbidden(f"{at}.volumeDevices", "when `hostUsers` is false")
 
 
-def _validate_hostname(spec: core.PodSpec, path: str, faults: Faults) -> None:
+def _validate_hostname(spec: core.PodSpec, path: str, errors: Faults) -> None:
     if not spec.HasField("hostnameOverride"):
         return
     for field in ("setHostnameAsFQDN", "hostNetwork"):
         if getattr(spec, field):
-            faults.forbidden(path, f"may not be specified when {field} is true")
+            errors.forbidden(path, f"may not be specified when {field} is true")
     if len(spec.hostnameOverride) > HOSTNAME_MAX:
-        faults.too_long(path, HOSTNAME_MAX)
-    faults.each_invalid(path, spec.hostnameOverride, names.dns_subdomain(spec.hostnameOverride))
+        errors.too_long(path, HOSTNAME_MAX)
+    errors.each_invalid(path, spec.hostnameOverride, names.dns_subdomain(spec.hostnameOverride))
 
 
-def _validate_names(spec: core.PodSpec, path: str, faults: Faults) -> None:
+def _validate_names(spec: core.PodSpec, path: str, errors: Faults) -> None:
     """Check the fields that hold names, and the fields that Kubernetes validates between them."""
-    _validate_name(spec, "serviceAccountName", path, faults)
-    _validate_name(spec, "nodeName", path, faults)
+    _validate_name(spec, "serviceAccountName", path, errors)
+    _validate_name(spec, "nodeName", path, errors)
     deadline_s = spec.activeDeadlineSeconds
     if spec.HasField("activeDeadlineSeconds"):
-        faults.each_invalid(f"{path}.activeDeadlineSeconds", deadline_s, names.in_range(deadline_s, 1, DEADLINE_S_MAX))
+        errors.each_invalid(f"{path}.activeDeadlineSeconds", deadline_s, names.in_range(deadline_s, 1, DEADLINE_S_MAX))
     for name in ("hostname", "subdomain"):
         value = getattr(spec, name)
-        faults.each_invalid(f"{path}.{name}", value, names.dns_label(value) if value else ())
-    validate_tolerations(spec.tolerations, f"{path}.tolerations", faults)
+        errors.each_invalid(f"{path}.{name}", value, names.dns_label(value) if value else ())
+    validate_tolerations(spec.tolerations, f"{path}.tolerations", errors)
     for index, alias in enumerate(spec.hostAliases):
         at = f"{path}.hostAliases[{index}]"
-        faults.each_invalid(f"{at}.ip", alias.ip, names.ip(alias.ip))
+        errors.each_invalid(f"{at}.ip", alias.ip, names.ip(alias.ip))
         for number, hostname in enumerate(alias.hostnames):
-            faults.each_invalid(f"{at}.hostnames[{number}]", hostname, names.dns_subdomain(hostname))
-    _validate_name(spec, "priorityClassName", path, faults)
-    _validate_name(spec, "runtimeClassName", path, faults)
+            errors.each_invalid(f"{at}.hostnames[{number}]", hostname, names.dns_subdomain(hostname))
+    _validate_name(spec, "priorityClassName", path, errors)
+    _validate_name(spec, "runtimeClassName", path, errors)
     if spec.HasField("preemptionPolicy"):
-        faults.one_of(f"{path}.preemptionPolicy", spec.preemptionPolicy, PREEMPTION_POLICIES, in_order=True)
-    validate_requirements(core.ResourceRequirements(limits=spec.overhead), f"{path}.overhead", faults)
+        errors.one_of(f"{path}.preemptionPolicy", spec.preemptionPolicy, PREEMPTION_POLICIES, in_order=True)
+    validate_requirements(core.ResourceRequirements(limits=spec.overhead), f"{path}.overhead", errors)
     if spec.HasField("os") and not spec.os.name:
-        faults.required(f"{path}.os.name")
+        errors.required(f"{path}.os.name")
     elif spec.HasField("os") and spec.os.name not in SYSTEMS:
-        faults.not_supported(f"{path}.os", spec.os.name, SYSTEMS)
+        errors.not_supported(f"{path}.os", spec.os.name, SYSTEMS)
 
 
-def _validate_name(spec: core.PodSpec, field: str, path: str, faults: Faults) -> None:
+def _validate_name(spec: core.PodSpec, field: str, path: str, errors: Faults) -> None:
     value = getattr(spec, field)
     if value or (field == "runtimeClassName" and spec.HasField(field)):
-        faults.each_invalid(f"{path}.{field}", value, names.dns_subdomain(value))
+        errors.each_invalid(f"{path}.{field}", value, names.dns_subdomain(value))

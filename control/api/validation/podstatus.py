@@ -14,53 +14,53 @@ HEALTH = ("Healthy", "Unhealthy", "Unknown")
 MESSAGE_MAX = 1024
 
 
-def validate_pod_status(new: core.Pod, old: core.Pod, faults: Faults) -> None:
+def validate_pod_status(new: core.Pod, old: core.Pod, errors: Faults) -> None:
     """Check conditions, the nominated node, the QoS class, container states, claims and addresses."""
     status, spec = new.status, new.spec
-    _validate_conditions(status, faults)
-    _validate_nomination(new, old, faults)
+    _validate_conditions(status, errors)
+    _validate_nomination(new, old, errors)
     if status.observedGeneration < 0:
-        faults.invalid("status.observedGeneration", status.observedGeneration, "must be a non-negative integer")
-    faults.immutable("status.qosClass", status.qosClass, old.status.qosClass)
-    _validate_transitions(new, old, faults)
-    _validate_claims(status.resourceClaimStatuses, spec, faults)
-    _validate_addresses(status.podIPs, old.status.podIPs, "status.podIPs", faults)
+        errors.invalid("status.observedGeneration", status.observedGeneration, "must be a non-negative integer")
+    errors.immutable("status.qosClass", status.qosClass, old.status.qosClass)
+    _validate_transitions(new, old, errors)
+    _validate_claims(status.resourceClaimStatuses, spec, errors)
+    _validate_addresses(status.podIPs, old.status.podIPs, "status.podIPs", errors)
     if status.hostIPs and status.hostIP != status.hostIPs[0].ip:
-        faults.invalid("status.hostIPs[0].ip", status.hostIPs[0].ip, "must be equal to `hostIP`")
-    _validate_addresses(status.hostIPs, old.status.hostIPs, "status.hostIPs", faults)
+        errors.invalid("status.hostIPs[0].ip", status.hostIPs[0].ip, "must be equal to `hostIP`")
+    _validate_addresses(status.hostIPs, old.status.hostIPs, "status.hostIPs", errors)
     for field, containers in (("containerStatuses", spec.containers), ("initContainerStatuses", spec.initContainers)):
         specs = {container.name: container for container in containers}
         for index, container_status in enumerate(getattr(status, field)):
-            _validate_resources(container_status, specs.get(container_status.name), f"status.{field}[{index}]", faults)
+            _validate_resources(container_status, specs.get(container_status.name), f"status.{field}[{index}]", errors)
     for index, container_status in enumerate(status.ephemeralContainerStatuses):
         if container_status.allocatedResourcesStatus:
             path = f"status.ephemeralContainerStatuses[{index}].allocatedResourcesStatus"
-            faults.forbidden(path, "must not be specified in container status")
+            errors.forbidden(path, "must not be specified in container status")
 
 
-def _validate_conditions(status: core.PodStatus, faults: Faults) -> None:
+def _validate_conditions(status: core.PodStatus, errors: Faults) -> None:
     for index, condition in enumerate(status.conditions):
         path = f"status.conditions[{index}]"
         if condition.observedGeneration < 0:
             message = "must be a non-negative integer"
-            faults.invalid(f"{path}.observedGeneration", condition.observedGeneration, message)
+            errors.invalid(f"{path}.observedGeneration", condition.observedGeneration, message)
         if condition.type not in SYSTEM_CONDITIONS:
-            faults.each_invalid(f"{path}.Type", condition.type, names.qualified(condition.type))
+            errors.each_invalid(f"{path}.Type", condition.type, names.qualified(condition.type))
 
 
-def _validate_nomination(new: core.Pod, old: core.Pod, faults: Faults) -> None:
+def _validate_nomination(new: core.Pod, old: core.Pod, errors: Faults) -> None:
     """A node can be nominated only until the pod is bound."""
     node, path = new.status.nominatedNodeName, "status.nominatedNodeName"
     if node and node != old.status.nominatedNodeName:
-        faults.each_invalid(path, node, names.dns_subdomain(node))
+        errors.each_invalid(path, node, names.dns_subdomain(node))
         if old.spec.nodeName:
-            faults.forbidden(path, "may not be set on pods that are already bound to a node")
+            errors.forbidden(path, "may not be set on pods that are already bound to a node")
 
 
 # -- containers --------------------------------------------------------------------------------------------------
 
 
-def _validate_transitions(new: core.Pod, old: core.Pod, faults: Faults) -> None:
+def _validate_transitions(new: core.Pod, old: core.Pod, errors: Faults) -> None:
     """Only a container that may restart can leave the terminated state."""
     containers = [*old.spec.initContainers, *old.spec.containers]
     restart_all = can_restart_all(old.spec)
@@ -74,72 +74,72 @@ def _validate_transitions(new: core.Pod, old: core.Pod, faults: Faults) -> None:
                 continue
             known = [container for container in containers if container.name == before.name and field[0] != "e"]
             if not known or not should_restart(known[0], old.spec, before.state.terminated.exitCode):
-                faults.forbidden(f"status.{field}[{index}].state", "may not be transitioned to non-terminated state")
+                errors.forbidden(f"status.{field}[{index}].state", "may not be transitioned to non-terminated state")
 
 
-def _validate_resources(status: core.ContainerStatus, spec: core.Container | None, path: str, faults: Faults) -> None:
+def _validate_resources(status: core.ContainerStatus, spec: core.Container | None, path: str, errors: Faults) -> None:
     """Check the user and the health of devices."""
     user = status.user.linux
     for at, number in (("uid", user.uid), ("gid", user.gid)):
-        faults.each_invalid(f"{path}.user.linux.{at}", number, names.in_range(number, 0, 2**31 - 1))
+        errors.each_invalid(f"{path}.user.linux.{at}", number, names.in_range(number, 0, 2**31 - 1))
     for index, group in enumerate(user.supplementalGroups):
         at = f"{path}.user.linux.supplementalGroups[{index}]"
-        faults.each_invalid(at, group, names.in_range(group, 0, 2**31 - 1))
+        errors.each_invalid(at, group, names.in_range(group, 0, 2**31 - 1))
     for index, resource in enumerate(status.allocatedResourcesStatus):
         at = f"{path}.allocatedResourcesStatus[{index}]"
         if spec is not None:
-            _validate_allocated(resource.name, spec, f"{at}.name", faults)
+            _validate_allocated(resource.name, spec, f"{at}.name", errors)
         seen: set[str] = set()
         for number, device in enumerate(resource.resources):
-            _validate_device(device, f"{at}.resources[{number}]", faults)
+            _validate_device(device, f"{at}.resources[{number}]", errors)
             if device.resourceID in seen:
-                faults.duplicate(f"{at}.resources[{number}].resourceID", device.resourceID)
+                errors.duplicate(f"{at}.resources[{number}].resourceID", device.resourceID)
             seen.add(device.resourceID)
 
 
-def _validate_allocated(name: str, spec: core.Container, path: str, faults: Faults) -> None:
+def _validate_allocated(name: str, spec: core.Container, path: str, errors: Faults) -> None:
     if name.startswith("claim:"):
         claims = {f"claim:{claim.name}{'/' * bool(claim.request)}{claim.request}" for claim in spec.resources.claims}
         if name not in claims:
             forms = "'claim:<claimName>/<request>' or 'claim:<claimName>' if request is empty"
-            faults.invalid(path, name, f"must match one of the container's resource claims in a format {forms}")
+            errors.invalid(path, name, f"must match one of the container's resource claims in a format {forms}")
     elif name not in spec.resources.requests:
-        faults.invalid(path, name, "must match one of the container's resource requests")
+        errors.invalid(path, name, "must match one of the container's resource requests")
 
 
-def _validate_device(device: core.ResourceHealth, path: str, faults: Faults) -> None:
+def _validate_device(device: core.ResourceHealth, path: str, errors: Faults) -> None:
     if device.health not in HEALTH:
-        faults.not_supported(f"{path}.health", device.health, HEALTH)
+        errors.not_supported(f"{path}.health", device.health, HEALTH)
     if device.HasField("message"):
         if not device.message:
-            faults.required(f"{path}.message", "must be non-empty if specified")
+            errors.required(f"{path}.message", "must be non-empty if specified")
         elif len(device.message.encode()) > MESSAGE_MAX:
-            faults.too_long(f"{path}.message", MESSAGE_MAX)
+            errors.too_long(f"{path}.message", MESSAGE_MAX)
 
 
 # -- claims and addresses ----------------------------------------------------------------------------------------
 
 
-def _validate_claims(statuses: Sequence[core.PodResourceClaimStatus], spec: core.PodSpec, faults: Faults) -> None:
+def _validate_claims(statuses: Sequence[core.PodResourceClaimStatus], spec: core.PodSpec, errors: Faults) -> None:
     known, seen = {claim.name for claim in spec.resourceClaims}, set[str]()
     for index, status in enumerate(statuses):
         path = f"status.resourceClaimStatuses[{index}]"
         if status.name not in known:
-            faults.invalid(f"{path}.name", status.name, "must match the name of an entry in `spec.resourceClaims`")
+            errors.invalid(f"{path}.name", status.name, "must match the name of an entry in `spec.resourceClaims`")
         if status.name in seen:
-            faults.duplicate(f"{path}.name", status.name)
+            errors.duplicate(f"{path}.name", status.name)
         seen.add(status.name)
         if status.HasField("resourceClaimName"):
             name = status.resourceClaimName
-            faults.each_invalid(f"{path}.resourceClaimName", name, names.dns_subdomain(name))
+            errors.each_invalid(f"{path}.resourceClaimName", name, names.dns_subdomain(name))
 
 
-def _validate_addresses(addresses: Sequence[Any], before: Sequence[Any], path: str, faults: Faults) -> None:
+def _validate_addresses(addresses: Sequence[Any], before: Sequence[Any], path: str, errors: Faults) -> None:
     """At most one address per IP family is allowed, and new addresses must be valid."""
     known = {entry.ip for entry in before}
     for index, entry in enumerate(addresses):
         if entry.ip not in known:
-            faults.each_invalid(f"{path}[{index}]", entry.ip, names.ip(entry.ip))
+            errors.each_invalid(f"{path}[{index}]", entry.ip, names.ip(entry.ip))
     if len({":" in entry.ip for entry in addresses}) < len(addresses):
         value = Shown(f"[{','.join(map(go_form, addresses))}]")
-        faults.invalid(path, value, "may specify no more than one IP for each IP family")
+        errors.invalid(path, value, "may specify no more than one IP for each IP family")

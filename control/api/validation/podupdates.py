@@ -20,37 +20,37 @@ FREE = ("tolerations", "activeDeadlineSeconds", "schedulingGates")
 ADDITIONS = "only additions are allowed (no mutations or deletions)"
 
 
-def validate_pod_update(new: core.Pod, old: core.Pod, faults: Faults) -> None:
+def validate_pod_update(new: core.Pod, old: core.Pod, errors: Faults) -> None:
     """Only a few fields of a pod's spec may change."""
     for name in ("containers", "initContainers"):
         if len(getattr(new.spec, name)) != len(getattr(old.spec, name)):
-            faults.forbidden(f"spec.{name}", "pod updates may not add or remove containers")
+            errors.forbidden(f"spec.{name}", "pod updates may not add or remove containers")
             return
-    _validate_deadline(new.spec, old.spec, faults)
+    _validate_deadline(new.spec, old.spec, errors)
     for toleration in old.spec.tolerations:
         if not any(_same_toleration(toleration, other) for other in new.spec.tolerations):
-            faults.forbidden("spec.tolerations", "existing toleration can not be modified except its tolerationSeconds")
+            errors.forbidden("spec.tolerations", "existing toleration can not be modified except its tolerationSeconds")
     known = {gate.name for gate in old.spec.schedulingGates}
     for index, gate in enumerate(new.spec.schedulingGates):
         if gate.name not in known:
             message = f"only deletion is allowed, but found new scheduling gate '{gate.name}'"
-            faults.forbidden(f"spec.schedulingGates[{index}].name", message)
+            errors.forbidden(f"spec.schedulingGates[{index}].name", message)
     after, before = _immutable_part(new.spec), _immutable_part(old.spec)
     if old.spec.schedulingGates:
-        _validate_directives(after, before, faults)
+        _validate_directives(after, before, errors)
     if not equal(after, before):
         changed = _difference(after, before)
-        faults.forbidden("spec", f"pod updates may not change fields other than {MUTABLE}\nchanged: {changed}")
+        errors.forbidden("spec", f"pod updates may not change fields other than {MUTABLE}\nchanged: {changed}")
 
 
-def _validate_deadline(new: core.PodSpec, old: core.PodSpec, faults: Faults) -> None:
+def _validate_deadline(new: core.PodSpec, old: core.PodSpec, errors: Faults) -> None:
     path, seconds = "spec.activeDeadlineSeconds", new.activeDeadlineSeconds
     if new.HasField("activeDeadlineSeconds"):
-        faults.each_invalid(path, seconds, names.in_range(seconds, 0, DEADLINE_S_MAX))
+        errors.each_invalid(path, seconds, names.in_range(seconds, 0, DEADLINE_S_MAX))
         if old.HasField("activeDeadlineSeconds") and seconds > old.activeDeadlineSeconds:
-            faults.invalid(path, seconds, "must be less than or equal to previous value")
+            errors.invalid(path, seconds, "must be less than or equal to previous value")
     elif old.HasField("activeDeadlineSeconds"):
-        faults.invalid(path, NULL, "must not update from a positive integer to nil value")
+        errors.invalid(path, NULL, "must not update from a positive integer to nil value")
 
 
 def _same_toleration(one: core.Toleration, other: core.Toleration) -> bool:
@@ -60,11 +60,11 @@ def _same_toleration(one: core.Toleration, other: core.Toleration) -> bool:
     )  # fmt: skip
 
 
-def _validate_directives(new: core.PodSpec, old: core.PodSpec, faults: Faults) -> None:
+def _validate_directives(new: core.PodSpec, old: core.PodSpec, errors: Faults) -> None:
     """While a pod is gated, its node selector and affinity can only be narrowed. Clears them in both specs."""
     if not dict(old.nodeSelector).items() <= dict(new.nodeSelector).items():
         message = "only additions to spec.nodeSelector are allowed (no mutations or deletions)"
-        faults.invalid("spec.nodeSelector", dict(sorted(new.nodeSelector.items())) or NULL, message)
+        errors.invalid("spec.nodeSelector", dict(sorted(new.nodeSelector.items())) or NULL, message)
     new.ClearField("nodeSelector")
     old.ClearField("nodeSelector")
     terms, before = (
@@ -74,11 +74,11 @@ def _validate_directives(new: core.PodSpec, old: core.PodSpec, faults: Faults) -
     path = f"spec.affinity.nodeAffinity.{REQUIRED}.nodeSelectorTerms"
     if before and len(terms) != len(before):
         message = "no additions/deletions to non-empty NodeSelectorTerms list are allowed"
-        faults.invalid(path, None, message)
+        errors.invalid(path, None, message)
     elif before:
         for index, (one, other) in enumerate(zip(terms, before, strict=True)):
             if not _only_adds(one, other):
-                faults.invalid(f"{path}[{index}]", None, ADDITIONS)
+                errors.invalid(f"{path}[{index}]", None, ADDITIONS)
     for spec in (new, old):
         spec.affinity.ClearField("nodeAffinity")
         if not spec.affinity.ListFields():
@@ -110,13 +110,13 @@ def _difference(new: core.PodSpec, old: core.PodSpec) -> str:
     return ", ".join(f"spec.{name}" for name in sorted({*after, *before}) if after.get(name) != before.get(name))
 
 
-def validate_ephemeral_update(new: core.Pod, old: core.Pod, faults: Faults) -> None:
+def validate_ephemeral_update(new: core.Pod, old: core.Pod, errors: Faults) -> None:
     """Ephemeral containers can be added to a pod, but not changed or removed."""
     path = "spec.ephemeralContainers"
     by_name = {container.ephemeralContainerCommon.name: container for container in new.spec.ephemeralContainers}
     for existing in old.spec.ephemeralContainers:
         name = existing.ephemeralContainerCommon.name
         if name not in by_name:
-            faults.forbidden(path, f'existing ephemeral containers "{name}" may not be removed\n')
+            errors.forbidden(path, f'existing ephemeral containers "{name}" may not be removed\n')
         elif not equal(existing, by_name[name]):
-            faults.forbidden(path, f'existing ephemeral containers "{name}" may not be changed\n')
+            errors.forbidden(path, f'existing ephemeral containers "{name}" may not be changed\n')

@@ -16,91 +16,91 @@ ACTIONS = ("Audit", "Deny", "Warn")
 PATCHES = ("ApplyConfiguration", "JSONPatch")
 
 
-def validate_validating_policy(policy: admission.ValidatingAdmissionPolicy, faults: Faults) -> None:
+def validate_validating_policy(policy: admission.ValidatingAdmissionPolicy, errors: Faults) -> None:
     """Check the match constraints, and every expression."""
     spec = policy.spec
-    scope = _validate_policy(spec, policy_scope(spec), faults)
+    scope = _validate_policy(spec, policy_scope(spec), errors)
     if not spec.validations and not spec.auditAnnotations:
-        faults.required("spec.validations", "validations or auditAnnotations must be specified")
+        errors.required("spec.validations", "validations or auditAnnotations must be specified")
     for index, rule in enumerate(spec.validations):
         path = f"spec.validations[{index}]"
-        validate_expression(rule.Expression, "condition", scope, f"{path}.expression", faults)
+        validate_expression(rule.Expression, "condition", scope, f"{path}.expression", errors)
         if rule.messageExpression:
-            validate_expression(rule.messageExpression, "message", scope, f"{path}.messageExpression", faults)
-        faults.one_of(f"{path}.reason", rule.reason, REASONS, required=False)
+            validate_expression(rule.messageExpression, "message", scope, f"{path}.messageExpression", errors)
+        errors.one_of(f"{path}.reason", rule.reason, REASONS, required=False)
     keys: set[str] = set()
     for index, annotation in enumerate(spec.auditAnnotations):
         path = f"spec.auditAnnotations[{index}]"
-        faults.unique_name(f"{path}.key", annotation.key, names.qualified, keys)
-        validate_expression(annotation.valueExpression, "annotation", scope, f"{path}.valueExpression", faults)
+        errors.unique_name(f"{path}.key", annotation.key, names.qualified, keys)
+        validate_expression(annotation.valueExpression, "annotation", scope, f"{path}.valueExpression", errors)
 
 
-def validate_mutating_policy(policy: admission.MutatingAdmissionPolicy, faults: Faults) -> None:
+def validate_mutating_policy(policy: admission.MutatingAdmissionPolicy, errors: Faults) -> None:
     """Check the match constraints, and every mutation."""
     spec = policy.spec
-    scope = _validate_policy(spec, policy_scope(spec) | MUTATION, faults)
-    faults.one_of("spec.reinvocationPolicy", spec.reinvocationPolicy, ("Never", "IfNeeded"))
+    scope = _validate_policy(spec, policy_scope(spec) | MUTATION, errors)
+    errors.one_of("spec.reinvocationPolicy", spec.reinvocationPolicy, ("Never", "IfNeeded"))
     if not spec.mutations:
-        faults.required("spec.mutations")
+        errors.required("spec.mutations")
     for index, mutation in enumerate(spec.mutations):
         path = f"spec.mutations[{index}]"
-        faults.one_of(f"{path}.patchType", mutation.patchType, PATCHES)
+        errors.one_of(f"{path}.patchType", mutation.patchType, PATCHES)
         member = "jsonPatch" if mutation.patchType == "JSONPatch" else "applyConfiguration"
-        validate_expression(getattr(mutation, member).expression, member, scope, f"{path}.{member}.expression", faults)
+        validate_expression(getattr(mutation, member).expression, member, scope, f"{path}.{member}.expression", errors)
 
 
-def _validate_policy(spec: Any, scope: Scope, faults: Faults) -> Scope:
+def _validate_policy(spec: Any, scope: Scope, errors: Faults) -> Scope:
     """Returns ``scope`` with the variables of the policy."""
     if not spec.matchConstraints.resourceRules:
-        faults.required("spec.matchConstraints.resourceRules")
-    _validate_match(spec.matchConstraints, "spec.matchConstraints", faults)
-    faults.one_of("spec.failurePolicy", spec.failurePolicy, ("Fail", "Ignore"))
+        errors.required("spec.matchConstraints.resourceRules")
+    _validate_match(spec.matchConstraints, "spec.matchConstraints", errors)
+    errors.one_of("spec.failurePolicy", spec.failurePolicy, ("Fail", "Ignore"))
     if spec.HasField("paramKind") and not (spec.paramKind.kind and spec.paramKind.apiVersion):
-        faults.required("spec.paramKind", "kind and apiVersion are required")
+        errors.required("spec.paramKind", "kind and apiVersion are required")
     seen: set[str] = set()
     for index, variable in enumerate(spec.variables):
         path = f"spec.variables[{index}]"
         if not (variable.Name.isidentifier() and variable.Name.isascii()) or variable.Name in RESERVED:
-            faults.invalid(f"{path}.name", variable.Name, "name is not a valid CEL identifier")
+            errors.invalid(f"{path}.name", variable.Name, "name is not a valid CEL identifier")
         if variable.Name in seen:
-            faults.duplicate(f"{path}.name", variable.Name)
+            errors.duplicate(f"{path}.name", variable.Name)
         seen.add(variable.Name)
-    scope = with_variables(scope, spec.variables, faults)
-    validate_conditions(spec.matchConditions, "spec.matchConditions", faults, scope)
+    scope = with_variables(scope, spec.variables, errors)
+    validate_conditions(spec.matchConditions, "spec.matchConditions", errors, scope)
     return scope
 
 
-def _validate_match(match: Any, path: str, faults: Faults) -> None:
+def _validate_match(match: Any, path: str, errors: Faults) -> None:
     for name in ("resourceRules", "excludeResourceRules"):
-        validate_rules([rule.ruleWithOperations for rule in getattr(match, name)], f"{path}.{name}", faults)
+        validate_rules([rule.ruleWithOperations for rule in getattr(match, name)], f"{path}.{name}", errors)
     for name in ("namespaceSelector", "objectSelector"):
-        validate_selector(getattr(match, name), f"{path}.{name}", faults)
+        validate_selector(getattr(match, name), f"{path}.{name}", errors)
 
 
-def validate_binding(binding: Any, faults: Faults) -> None:
+def validate_binding(binding: Any, errors: Faults) -> None:
     """Check the policy name, the parameter reference and the match resources."""
     spec = binding.spec
     if spec.policyName:
-        faults.each_invalid("spec.policyName", spec.policyName, names.dns_subdomain(spec.policyName))
+        errors.each_invalid("spec.policyName", spec.policyName, names.dns_subdomain(spec.policyName))
     else:
-        faults.required("spec.policyName")
+        errors.required("spec.policyName")
     if spec.HasField("paramRef"):
         if bool(spec.paramRef.name) == spec.paramRef.HasField("selector"):
-            faults.required("spec.paramRef", "one of name or selector must be specified")
-        faults.one_of("spec.paramRef.parameterNotFoundAction", spec.paramRef.parameterNotFoundAction, ("Allow", "Deny"))
+            errors.required("spec.paramRef", "one of name or selector must be specified")
+        errors.one_of("spec.paramRef.parameterNotFoundAction", spec.paramRef.parameterNotFoundAction, ("Allow", "Deny"))
     if spec.HasField("matchResources"):
-        _validate_match(spec.matchResources, "spec.matchResources", faults)
+        _validate_match(spec.matchResources, "spec.matchResources", errors)
 
 
-def validate_validating_binding(binding: admission.ValidatingAdmissionPolicyBinding, faults: Faults) -> None:
+def validate_validating_binding(binding: admission.ValidatingAdmissionPolicyBinding, errors: Faults) -> None:
     """Check the binding, including its validation actions."""
-    validate_binding(binding, faults)
+    validate_binding(binding, errors)
     actions = binding.spec.validationActions
     if not actions:
-        faults.required("spec.validationActions")
+        errors.required("spec.validationActions")
     for index, action in enumerate(actions):
-        faults.one_of(f"spec.validationActions[{index}]", action, ACTIONS)
+        errors.one_of(f"spec.validationActions[{index}]", action, ACTIONS)
         if action in actions[:index]:
-            faults.duplicate(f"spec.validationActions[{index}]", action)
+            errors.duplicate(f"spec.validationActions[{index}]", action)
     if {"Deny", "Warn"} <= set(actions):
-        faults.invalid("spec.validationActions", list(actions), "must not contain both Deny and Warn")
+        errors.invalid("spec.validationActions", list(actions), "must not contain both Deny and Warn")

@@ -11,55 +11,55 @@ HANDLERS = ("exec", "httpGet", "tcpSocket", "grpc", "sleep")
 SCHEMES = ("HTTP", "HTTPS")
 
 
-def validate_probe(name: str, probe: core.Probe, path: str, faults: Faults) -> None:
+def validate_probe(name: str, probe: core.Probe, path: str, errors: Faults) -> None:
     """Check a probe's handler, times and thresholds."""
-    validate_handler(probe.handler, path, 0, faults)
+    validate_handler(probe.handler, path, 0, errors)
     for field in ("initialDelaySeconds", "timeoutSeconds", "periodSeconds", "successThreshold", "failureThreshold"):
-        faults.at_least(f"{path}.{field}", getattr(probe, field), 0)
+        errors.at_least(f"{path}.{field}", getattr(probe, field), 0)
     at, grace_s = f"{path}.terminationGracePeriodSeconds", probe.terminationGracePeriodSeconds
     has_grace = probe.HasField("terminationGracePeriodSeconds")
     if has_grace and grace_s <= 0:
-        faults.invalid(at, grace_s, "must be greater than 0")
+        errors.invalid(at, grace_s, "must be greater than 0")
     if name == "readinessProbe":
         if has_grace:
-            faults.invalid(at, grace_s, "must not be set for readinessProbes")
+            errors.invalid(at, grace_s, "must not be set for readinessProbes")
     elif probe.successThreshold != 1:
-        faults.invalid(f"{path}.successThreshold", probe.successThreshold, "must be 1")
+        errors.invalid(f"{path}.successThreshold", probe.successThreshold, "must be 1")
 
 
-def validate_handler(handler: Any, path: str, grace_s: int, faults: Faults) -> None:
+def validate_handler(handler: Any, path: str, grace_s: int, errors: Faults) -> None:
     """Check that a probe or hook has exactly one valid action. ``grace_s`` is the pod's grace period."""
     known = handler.DESCRIPTOR.fields_by_name
     present = [name for name in HANDLERS if name in known and handler.HasField(name)]
     for name in present[:1]:
-        _validate_action(name, getattr(handler, name), f"{path}.{name}", grace_s, faults)
+        _validate_action(name, getattr(handler, name), f"{path}.{name}", grace_s, errors)
     for name in present[1:]:
-        faults.forbidden(f"{path}.{name}", "may not specify more than 1 handler type")
+        errors.forbidden(f"{path}.{name}", "may not specify more than 1 handler type")
     if not present:
-        faults.required(path, "must specify a handler type")
+        errors.required(path, "must specify a handler type")
 
 
-def _validate_action(name: str, action: Any, path: str, grace_s: int, faults: Faults) -> None:
+def _validate_action(name: str, action: Any, path: str, grace_s: int, errors: Faults) -> None:
     if name == "exec" and not action.command:
-        faults.required(f"{path}.command")
+        errors.required(f"{path}.command")
     elif name == "httpGet":
-        validate_target(action.port, f"{path}.port", faults)
+        validate_target(action.port, f"{path}.port", errors)
         if action.scheme not in SCHEMES:
-            faults.not_supported(f"{path}.scheme", action.scheme, SCHEMES)
+            errors.not_supported(f"{path}.scheme", action.scheme, SCHEMES)
         for header in action.httpHeaders:
-            faults.each_invalid(f"{path}.httpHeaders", header.name, names.header(header.name))
+            errors.each_invalid(f"{path}.httpHeaders", header.name, names.header(header.name))
     elif name == "tcpSocket":
-        validate_target(action.port, f"{path}.port", faults)
+        validate_target(action.port, f"{path}.port", errors)
     elif name == "grpc":
-        faults.each_invalid(f"{path}.port", action.port, names.port(action.port))
+        errors.each_invalid(f"{path}.port", action.port, names.port(action.port))
     elif name == "sleep" and not 0 <= action.seconds <= grace_s:
         message = f"must be non-negative and less than terminationGracePeriodSeconds ({grace_s})"
-        faults.invalid(path, action.seconds, message)
+        errors.invalid(path, action.seconds, message)
 
 
-def validate_target(target: IntOrString, path: str, faults: Faults) -> None:
+def validate_target(target: IntOrString, path: str, errors: Faults) -> None:
     """Check a port that is specified by number or by name."""
     if target.type == 1:
-        faults.each_invalid(path, target.strVal, names.port_name(target.strVal))
+        errors.each_invalid(path, target.strVal, names.port_name(target.strVal))
     else:
-        faults.each_invalid(path, target.intVal, names.port(target.intVal))
+        errors.each_invalid(path, target.intVal, names.port(target.intVal))

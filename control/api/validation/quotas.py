@@ -51,43 +51,43 @@ ORDER = (
 Amounts = dict[str, Fraction]
 
 
-def validate_quota(quota: core.ResourceQuota, faults: Faults) -> None:
+def validate_quota(quota: core.ResourceQuota, errors: Faults) -> None:
     """Check the names and amounts of the resources, and that the scopes fit them."""
     spec, status = quota.spec, quota.status
-    _validate_amounts(spec.hard, "spec.hard", faults)
-    _validate_scopes(spec.scopes, spec.hard, faults)
+    _validate_amounts(spec.hard, "spec.hard", errors)
+    _validate_scopes(spec.scopes, spec.hard, errors)
     for condition in spec.scopeSelector.matchExpressions:
-        _validate_condition(condition, spec, "spec.scopeSelector.matchExpressions", faults)
+        _validate_condition(condition, spec, "spec.scopeSelector.matchExpressions", errors)
     _validate_opposites(
         [condition.scopeName for condition in spec.scopeSelector.matchExpressions],
         [*spec.scopes] or NULL,
         "spec.scopeSelector.matchExpressions",
-        faults,
+        errors,
     )
-    _validate_amounts(status.hard, "status.hard", faults)
-    _validate_amounts(status.used, "status.used", faults)
+    _validate_amounts(status.hard, "status.hard", errors)
+    _validate_amounts(status.used, "status.used", errors)
 
 
-def _validate_amounts(amounts: Mapping[str, Quantity], path: str, faults: Faults) -> None:
+def _validate_amounts(amounts: Mapping[str, Quantity], path: str, errors: Faults) -> None:
     for name, amount in sorted(amounts.items()):
-        validate_resource(name, f"{path}[{name}]", "for quota", faults)
-        validate_amount(name, amount, f"{path}[{name}]", faults)
+        validate_resource(name, f"{path}[{name}]", "for quota", errors)
+        validate_amount(name, amount, f"{path}[{name}]", errors)
 
 
-def validate_quota_update(new: core.ResourceQuota, old: core.ResourceQuota, faults: Faults) -> None:
+def validate_quota_update(new: core.ResourceQuota, old: core.ResourceQuota, errors: Faults) -> None:
     """The scopes cannot change."""
     if set(new.spec.scopes) != set(old.spec.scopes):
-        faults.invalid("spec.scopes", list(new.spec.scopes), "field is immutable")
+        errors.invalid("spec.scopes", list(new.spec.scopes), "field is immutable")
 
 
-def _validate_scopes(scopes: Sequence[str], hard: Iterable[str], faults: Faults) -> None:
+def _validate_scopes(scopes: Sequence[str], hard: Iterable[str], errors: Faults) -> None:
     path, value = "spec.scopes", [*scopes]
     for scope in scopes:
         if scope not in SCOPES:
-            faults.invalid(path, value, "unsupported scope")
+            errors.invalid(path, value, "unsupported scope")
         for _ in _out_of_scope(scope, hard):
-            faults.invalid(path, value, "unsupported scope applied to resource")
-    _validate_opposites(scopes, value, path, faults)
+            errors.invalid(path, value, "unsupported scope applied to resource")
+    _validate_opposites(scopes, value, path, errors)
 
 
 def _out_of_scope(scope: str, hard: Iterable[str]) -> list[str]:
@@ -95,34 +95,34 @@ def _out_of_scope(scope: str, hard: Iterable[str]) -> list[str]:
     return [name for name in hard if scope in SCOPES and is_for_quotas(name) and name not in SCOPES[scope]]
 
 
-def _validate_opposites(scopes: Iterable[str], value: Any, path: str, faults: Faults) -> None:
+def _validate_opposites(scopes: Iterable[str], value: Any, path: str, errors: Faults) -> None:
     for pair in OPPOSITES:
         if pair <= {*scopes}:
-            faults.invalid(path, value, "conflicting scopes")
+            errors.invalid(path, value, "conflicting scopes")
 
 
 def _validate_condition(
-    condition: core.ScopedResourceSelectorRequirement, spec: core.ResourceQuotaSpec, path: str, faults: Faults
+    condition: core.ScopedResourceSelectorRequirement, spec: core.ResourceQuotaSpec, path: str, errors: Faults
 ) -> None:
     operator, values = condition.operator, [*condition.values]
     if condition.scopeName not in SCOPES:
-        faults.invalid(f"{path}.scopeName", condition.scopeName, "unsupported scope")
+        errors.invalid(f"{path}.scopeName", condition.scopeName, "unsupported scope")
     for _ in _out_of_scope(condition.scopeName, spec.hard):
-        faults.invalid(path, go_form(spec.scopeSelector), "unsupported scope applied to resource")
+        errors.invalid(path, go_form(spec.scopeSelector), "unsupported scope applied to resource")
     if condition.scopeName in SCOPES and condition.scopeName not in VALUED and operator != "Exists":
-        faults.invalid(f"{path}.operator", operator, ONLY_EXISTS)
+        errors.invalid(f"{path}.operator", operator, ONLY_EXISTS)
     if operator in ("In", "NotIn"):
         if not values:
             detail = "must be at least one value when `operator` is 'In' or 'NotIn' for scope selector"
-            faults.required(f"{path}.values", detail)
+            errors.required(f"{path}.values", detail)
     elif operator not in ("Exists", "DoesNotExist"):
-        faults.invalid(f"{path}.operator", operator, "not a valid selector operator")
+        errors.invalid(f"{path}.operator", operator, "not a valid selector operator")
     elif values:
         detail = "must be no value when `operator` is 'Exist' or 'DoesNotExist' for scope selector"
-        faults.invalid(f"{path}.values", values, detail)
+        errors.invalid(f"{path}.values", values, detail)
 
 
-def validate_limit_range(limit_range: core.LimitRange, faults: Faults) -> None:
+def validate_limit_range(limit_range: core.LimitRange, errors: Faults) -> None:
     """Check each item: its type, which must be unique, its resources, and the order of its amounts."""
     seen: set[str] = set()
     for index, item in enumerate(limit_range.spec.limits):
@@ -130,51 +130,51 @@ def validate_limit_range(limit_range: core.LimitRange, faults: Faults) -> None:
         problems = names.qualified(item.type)
         if not problems and "/" not in item.type and item.type not in LIMIT_TYPES:
             problems = ["must be a standard limit type or fully qualified"]
-        faults.each_invalid(f"{path}.type", item.type, problems)
+        errors.each_invalid(f"{path}.type", item.type, problems)
         if item.type in seen:
-            faults.duplicate(f"{path}.type", item.type)
+            errors.duplicate(f"{path}.type", item.type)
         seen.add(item.type)
-        _validate_item(item, path, faults)
+        _validate_item(item, path, errors)
 
 
-def _validate_item(item: core.LimitRangeItem, path: str, faults: Faults) -> None:
+def _validate_item(item: core.LimitRangeItem, path: str, errors: Faults) -> None:
     amounts: dict[str, Amounts] = {}
     for field in ("max", "min", "default", "defaultRequest", "maxLimitRequestRatio"):
         quantities = getattr(item, field)
         if quantities and item.type == "Pod" and field.startswith("default"):
-            faults.forbidden(f"{path}.{field}", "may not be specified when `type` is 'Pod'")
+            errors.forbidden(f"{path}.{field}", "may not be specified when `type` is 'Pod'")
             continue
         for name in quantities:
             purpose = "for containers" if item.type in ("Pod", "Container") else ""
-            validate_resource(name, f"{path}.{field}[{name}]", purpose, faults)
-        amounts[field] = {name: value_of(amount, path, faults) for name, amount in quantities.items()}
+            validate_resource(name, f"{path}.{field}[{name}]", purpose, errors)
+        amounts[field] = {name: value_of(amount, path, errors) for name, amount in quantities.items()}
     if item.type == "PersistentVolumeClaim" and "storage" not in {*item.min, *item.max}:
         detail = "either minimum or maximum storage value is required, but neither was provided"
-        faults.required(f"{path}.limits", detail)
-    _validate_order(item, amounts, path, faults)
-    _validate_ratios(item, amounts, path, faults)
+        errors.required(f"{path}.limits", detail)
+    _validate_order(item, amounts, path, errors)
+    _validate_ratios(item, amounts, path, errors)
 
 
-def _validate_order(item: core.LimitRangeItem, amounts: Mapping[str, Amounts], path: str, faults: Faults) -> None:
+def _validate_order(item: core.LimitRangeItem, amounts: Mapping[str, Amounts], path: str, errors: Faults) -> None:
     for lower, upper, field, message in ORDER:
         low, high = amounts.get(lower, {}), amounts.get(upper, {})
         for name in sorted(low.keys() & high.keys()):
             if low[name] > high[name]:
                 texts = getattr(item, lower)[name].string, getattr(item, upper)[name].string
-                faults.invalid(f"{path}.{field}[{name}]", getattr(item, field)[name].string, message.format(*texts))
+                errors.invalid(f"{path}.{field}[{name}]", getattr(item, field)[name].string, message.format(*texts))
     limits, requests = amounts.get("default", {}), amounts.get("defaultRequest", {})
     for name in sorted(limits.keys() & requests.keys()):
         if limits[name] != requests[name] and not can_be_overcommitted(name):
             limit, request = item.default[name].string, item.defaultRequest[name].string
             detail = f"default value {limit} must equal to defaultRequest value {request} in {name}"
-            faults.invalid(f"{path}.defaultRequest[{name}]", request, detail)
+            errors.invalid(f"{path}.defaultRequest[{name}]", request, detail)
 
 
-def _validate_ratios(item: core.LimitRangeItem, amounts: Mapping[str, Amounts], path: str, faults: Faults) -> None:
+def _validate_ratios(item: core.LimitRangeItem, amounts: Mapping[str, Amounts], path: str, errors: Faults) -> None:
     for name, ratio in amounts["maxLimitRequestRatio"].items():
         at, ratio_text = f"{path}.maxLimitRequestRatio[{name}]", item.maxLimitRequestRatio[name].string
         low, high = amounts["min"].get(name), amounts["max"].get(name)
         if ratio < 1:
-            faults.invalid(at, ratio_text, f"ratio {ratio_text} is less than 1")
+            errors.invalid(at, ratio_text, f"ratio {ratio_text} is less than 1")
         if low and high is not None and ratio > high / low:
-            faults.invalid(at, ratio_text, f"ratio {ratio_text} is greater than max/min = {float(high / low):f}")
+            errors.invalid(at, ratio_text, f"ratio {ratio_text} is greater than max/min = {float(high / low):f}")

@@ -36,57 +36,57 @@ DIVISORS = {
 """For each resource: the allowed divisors, and how errors name the divisors and the resource."""
 
 
-def validate_named(reference: Any, path: str, faults: Faults) -> None:
+def validate_named(reference: Any, path: str, errors: Faults) -> None:
     """A reference to an object must have a valid kind and name."""
     for name in ("kind", "name"):
         value = getattr(reference, name)
         if not value:
-            faults.required(f"{path}.{name}")
+            errors.required(f"{path}.{name}")
         else:
-            faults.each_invalid(f"{path}.{name}", value, names.path_segment(value))
+            errors.each_invalid(f"{path}.{name}", value, names.path_segment(value))
 
 
-def validate_value_from(variable: core.EnvVar, path: str, faults: Faults) -> None:
+def validate_value_from(variable: core.EnvVar, path: str, errors: Faults) -> None:
     """Check the source of an environment variable. There must be exactly one, and no ``value``."""
     source, at = variable.valueFrom, f"{path}.valueFrom"
     if source.HasField("fieldRef"):
-        validate_field_ref(source.fieldRef, f"{at}.fieldRef", IN_ENV, faults)
+        validate_field_ref(source.fieldRef, f"{at}.fieldRef", IN_ENV, errors)
     if source.HasField("resourceFieldRef"):
-        validate_resource_ref(source.resourceFieldRef, f"{at}.resourceFieldRef", faults)
+        validate_resource_ref(source.resourceFieldRef, f"{at}.resourceFieldRef", errors)
     for name in ("configMapKeyRef", "secretKeyRef"):
         if source.HasField(name):
-            _validate_key(getattr(source, name), f"{at}.{name}", faults)
+            _validate_key(getattr(source, name), f"{at}.{name}", errors)
     if source.HasField("fileKeyRef"):
-        _validate_file_key(source.fileKeyRef, f"{at}.fileKeyRef", faults)
+        _validate_file_key(source.fileKeyRef, f"{at}.fileKeyRef", errors)
     source_count = sum(source.HasField(name) for name in SOURCES)
     if not source_count:
         known = ", ".join(f"`{name}`" for name in SOURCES[:-1])
-        faults.invalid(at, "", f"must specify one of: {known} or `{SOURCES[-1]}`")
+        errors.invalid(at, "", f"must specify one of: {known} or `{SOURCES[-1]}`")
     elif variable.value:
-        faults.invalid(at, "", "may not be specified when `value` is not empty")
+        errors.invalid(at, "", "may not be specified when `value` is not empty")
     elif source_count > 1:
-        faults.invalid(at, "", "may not have more than one field specified at a time")
+        errors.invalid(at, "", "may not have more than one field specified at a time")
 
 
-def _validate_key(ref: Any, path: str, faults: Faults) -> None:
+def _validate_key(ref: Any, path: str, errors: Faults) -> None:
     name = ref.localObjectReference.name
-    faults.each_invalid(f"{path}.name", name, names.dns_subdomain(name))
+    errors.each_invalid(f"{path}.name", name, names.dns_subdomain(name))
     if not ref.key:
-        faults.required(f"{path}.key")
+        errors.required(f"{path}.key")
     else:
-        faults.each_invalid(f"{path}.key", ref.key, names.config_key(ref.key))
+        errors.each_invalid(f"{path}.key", ref.key, names.config_key(ref.key))
 
 
-def _validate_file_key(ref: core.FileKeySelector, path: str, faults: Faults) -> None:
+def _validate_file_key(ref: core.FileKeySelector, path: str, errors: Faults) -> None:
     for name, rule in (("key", names.env_name), ("volumeName", names.dns_label), ("path", names.no_backsteps)):
         value = getattr(ref, name)
         if not value:
-            faults.required(f"{path}.{name}")
+            errors.required(f"{path}.{name}")
         else:
-            faults.each_invalid(f"{path}.{name}", value, rule(value))
+            errors.each_invalid(f"{path}.{name}", value, rule(value))
 
 
-def validate_env_volumes(env: Sequence[core.EnvVar], volumes: Sequence[core.Volume], path: str, faults: Faults) -> None:
+def validate_env_volumes(env: Sequence[core.EnvVar], volumes: Sequence[core.Volume], path: str, errors: Faults) -> None:
     """An env file must be in an emptyDir volume of the pod."""
     for index, variable in enumerate(env):
         if not variable.valueFrom.HasField("fileKeyRef"):
@@ -94,41 +94,41 @@ def validate_env_volumes(env: Sequence[core.EnvVar], volumes: Sequence[core.Volu
         at, name = f"{path}[{index}].valueFrom.fileKeyRef.volumeName", variable.valueFrom.fileKeyRef.volumeName
         source = next((volume.volumeSource for volume in volumes if volume.name == name), None)
         if source is None:
-            faults.not_found(at, name)
+            errors.not_found(at, name)
         elif not source.HasField("emptyDir"):
-            faults.invalid(at, name, "referenced volume must be of type emptyDir")
+            errors.invalid(at, name, "referenced volume must be of type emptyDir")
 
 
-def validate_field_ref(ref: core.ObjectFieldSelector, path: str, known: Sequence[str], faults: Faults) -> None:
+def validate_field_ref(ref: core.ObjectFieldSelector, path: str, known: Sequence[str], errors: Faults) -> None:
     """The field must be one of ``known``, or a single label or annotation of the pod."""
     if not ref.fieldPath:
-        faults.required(f"{path}.fieldPath")
+        errors.required(f"{path}.fieldPath")
         return
     subscript = SUBSCRIPT.fullmatch(ref.fieldPath)
     field = subscript[1] if subscript else ref.fieldPath
     if field not in CONVERTIBLE or (subscript and field not in ("metadata.annotations", "metadata.labels")):
         message = "field label does not support subscript" if subscript else "field label not supported"
-        faults.invalid(f"{path}.fieldPath", ref.fieldPath, f"error converting fieldPath: {message}: {ref.fieldPath}")
+        errors.invalid(f"{path}.fieldPath", ref.fieldPath, f"error converting fieldPath: {message}: {ref.fieldPath}")
     elif subscript:
         key = subscript[2].lower() if field == "metadata.annotations" else subscript[2]
-        faults.each_invalid(path, key, names.qualified(key))
+        errors.each_invalid(path, key, names.qualified(key))
     elif field not in known:
-        faults.not_supported(f"{path}.fieldPath", field, known)
+        errors.not_supported(f"{path}.fieldPath", field, known)
 
 
 def validate_resource_ref(
-    ref: core.ResourceFieldSelector, path: str, faults: Faults, needs_container: bool = False
+    ref: core.ResourceFieldSelector, path: str, errors: Faults, needs_container: bool = False
 ) -> None:
     """The resource must be a limit or request of a container, with a supported divisor."""
     side, _, resource = ref.resource.partition(".")
     is_pages = side in ("limits", "requests") and resource.startswith("hugepages-")
     if needs_container and not ref.containerName:
-        faults.required(f"{path}.containerName")
+        errors.required(f"{path}.containerName")
     elif not ref.resource:
-        faults.required(f"{path}.resource")
+        errors.required(f"{path}.resource")
     elif ref.resource not in AMOUNTS and not is_pages:
-        faults.not_supported(f"{path}.resource", ref.resource, AMOUNTS)
+        errors.not_supported(f"{path}.resource", ref.resource, AMOUNTS)
     units = DIVISORS.get("hugepages" if is_pages else resource)
     if units and quantity.parse(ref.divisor.string or "0") and ref.divisor.string not in units[0]:
         message = f"only divisor's {units[1]} are supported with the {units[2]} resource"
-        faults.invalid(f"{path}.divisor", ref.resource, message)
+        errors.invalid(f"{path}.divisor", ref.resource, message)

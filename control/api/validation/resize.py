@@ -14,47 +14,47 @@ RESTARTS = ("NotRequired", "RestartContainer")
 
 
 def validate_resize_policy(
-    policies: Sequence[core.ContainerResizePolicy], pod_restarts: str, path: str, faults: Faults
+    policies: Sequence[core.ContainerResizePolicy], pod_restarts: str, path: str, errors: Faults
 ) -> None:
     """Check which resources of a container need a restart when they change."""
     seen = set()
     for index, policy in enumerate(policies):
         if policy.resourceName in seen:
-            faults.duplicate(f"{path}[{index}]", policy.resourceName)
+            errors.duplicate(f"{path}[{index}]", policy.resourceName)
         seen.add(policy.resourceName)
-        faults.one_of(path, policy.resourceName, RESOURCES)
-        faults.one_of(path, policy.restartPolicy, RESTARTS)
+        errors.one_of(path, policy.resourceName, RESOURCES)
+        errors.one_of(path, policy.restartPolicy, RESTARTS)
         if policy.restartPolicy != "NotRequired" and pod_restarts == "Never":
-            faults.invalid(path, policy.restartPolicy, "must be 'NotRequired' when pod `restartPolicy` is 'Never'")
+            errors.invalid(path, policy.restartPolicy, "must be 'NotRequired' when pod `restartPolicy` is 'Never'")
 
 
-def validate_resize(new: core.Pod, old: core.Pod, faults: Faults) -> None:
+def validate_resize(new: core.Pod, old: core.Pod, errors: Faults) -> None:
     """Only cpu and memory may change, and the QoS class must stay the same."""
     if [path for path, _ in _containers(new)] != [path for path, _ in _containers(old)] or any(
         one.name != other.name for (_, one), (_, other) in zip(_containers(new), _containers(old), strict=True)
     ):
-        faults.forbidden("spec.containers", "a resize may not add, remove, rename or reorder containers")
+        errors.forbidden("spec.containers", "a resize may not add, remove, rename or reorder containers")
         return
     for (path, container), (_, before) in zip(_containers(new), _containers(old), strict=True):
         is_resized = not equal(container.resources, before.resources)
         if is_resized and path.startswith("spec.initContainers") and container.restartPolicy != "Always":
-            faults.forbidden(
+            errors.forbidden(
                 f"{path}.resources", "init containers can only be resized if their restartPolicy is Always"
             )
-        _validate_change(container.resources, before.resources, f"{path}.resources", faults)
-    _validate_change(new.spec.resources, old.spec.resources, "spec.resources", faults)
+        _validate_change(container.resources, before.resources, f"{path}.resources", errors)
+    _validate_change(new.spec.resources, old.spec.resources, "spec.resources", errors)
     if qos_class(new) != qos_class(old):
         detail = f"the pod's QoS class may not change: it is {qos_class(old)} and would be {qos_class(new)}"
-        faults.invalid("spec", qos_class(new), detail)
+        errors.invalid("spec", qos_class(new), detail)
 
 
-def _validate_change(new: core.ResourceRequirements, old: core.ResourceRequirements, path: str, faults: Faults) -> None:
+def _validate_change(new: core.ResourceRequirements, old: core.ResourceRequirements, path: str, errors: Faults) -> None:
     if not equal(_immutable_part(new), _immutable_part(old)):
-        faults.forbidden(path, "only cpu and memory can be resized")
+        errors.forbidden(path, "only cpu and memory can be resized")
     for field in ("requests", "limits"):
         for name in RESOURCES:
             if name in getattr(old, field) and name not in getattr(new, field):
-                faults.forbidden(f"{path}.{field}[{name}]", "can be changed, but not removed")
+                errors.forbidden(f"{path}.{field}[{name}]", "can be changed, but not removed")
 
 
 def _immutable_part(resources: core.ResourceRequirements) -> core.ResourceRequirements:

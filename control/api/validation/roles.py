@@ -12,72 +12,72 @@ GROUP = "rbac.authorization.k8s.io"
 SUBJECTS = ("ServiceAccount", "User", "Group")
 
 
-def validate_role(role: rbac.Role | rbac.ClusterRole, faults: Faults) -> None:
+def validate_role(role: rbac.Role | rbac.ClusterRole, errors: Faults) -> None:
     """Each rule must have verbs, and either resources or, in a ClusterRole only, URLs."""
     for index, rule in enumerate(role.rules):
         path = f"rules[{index}]"
         if not rule.verbs:
-            faults.required(f"{path}.verbs", "verbs must contain at least one value")
+            errors.required(f"{path}.verbs", "verbs must contain at least one value")
         if rule.nonResourceURLs:
-            _validate_urls(rule, isinstance(role, rbac.Role), f"{path}.nonResourceURLs", faults)
+            _validate_urls(rule, isinstance(role, rbac.Role), f"{path}.nonResourceURLs", errors)
             continue
         if not rule.apiGroups:
-            faults.required(f"{path}.apiGroups", "resource rules must supply at least one api group")
+            errors.required(f"{path}.apiGroups", "resource rules must supply at least one api group")
         if not rule.resources:
-            faults.required(f"{path}.resources", "resource rules must supply at least one resource")
+            errors.required(f"{path}.resources", "resource rules must supply at least one resource")
     if isinstance(role, rbac.ClusterRole) and role.HasField("aggregationRule"):
-        _validate_aggregation(role.aggregationRule, "aggregationRule.clusterRoleSelectors", faults)
+        _validate_aggregation(role.aggregationRule, "aggregationRule.clusterRoleSelectors", errors)
 
 
-def _validate_aggregation(rule: rbac.AggregationRule, path: str, faults: Faults) -> None:
+def _validate_aggregation(rule: rbac.AggregationRule, path: str, errors: Faults) -> None:
     if not rule.clusterRoleSelectors:
-        faults.required(path, "at least one clusterRoleSelector required if aggregationRule is non-nil")
+        errors.required(path, "at least one clusterRoleSelector required if aggregationRule is non-nil")
     for index, selector in enumerate(rule.clusterRoleSelectors):
-        validate_selector(selector, f"{path}[{index}]", faults)
+        validate_selector(selector, f"{path}[{index}]", errors)
 
 
-def _validate_urls(rule: rbac.PolicyRule, namespaced: bool, path: str, faults: Faults) -> None:
+def _validate_urls(rule: rbac.PolicyRule, namespaced: bool, path: str, errors: Faults) -> None:
     urls = list(rule.nonResourceURLs)
     if namespaced:
-        faults.invalid(path, urls, "namespaced rules cannot apply to non-resource URLs")
+        errors.invalid(path, urls, "namespaced rules cannot apply to non-resource URLs")
     if rule.apiGroups or rule.resources or rule.resourceNames:
-        faults.invalid(path, urls, "rules cannot apply to both regular resources and non-resource URLs")
+        errors.invalid(path, urls, "rules cannot apply to both regular resources and non-resource URLs")
 
 
-def validate_binding(binding: rbac.RoleBinding | rbac.ClusterRoleBinding, faults: Faults) -> None:
+def validate_binding(binding: rbac.RoleBinding | rbac.ClusterRoleBinding, errors: Faults) -> None:
     """Check the reference to the role, and the subjects."""
     role, is_namespaced = binding.roleRef, isinstance(binding, rbac.RoleBinding)
     kinds = ("Role", "ClusterRole") if is_namespaced else ("ClusterRole",)
     if role.apiGroup != GROUP:
-        faults.not_supported("roleRef.apiGroup", role.apiGroup, (GROUP,))
+        errors.not_supported("roleRef.apiGroup", role.apiGroup, (GROUP,))
     if role.kind not in kinds:
-        faults.not_supported("roleRef.kind", role.kind, kinds, in_order=True)
+        errors.not_supported("roleRef.kind", role.kind, kinds, in_order=True)
     if not role.name:
-        faults.required("roleRef.name")
+        errors.required("roleRef.name")
     else:
-        faults.each_invalid("roleRef.name", role.name, names.path_segment(role.name))
+        errors.each_invalid("roleRef.name", role.name, names.path_segment(role.name))
     for index, subject in enumerate(binding.subjects):
-        _validate_subject(subject, f"subjects[{index}]", is_namespaced, faults)
+        _validate_subject(subject, f"subjects[{index}]", is_namespaced, errors)
 
 
-def _validate_subject(subject: rbac.Subject, path: str, is_namespaced: bool, faults: Faults) -> None:
+def _validate_subject(subject: rbac.Subject, path: str, is_namespaced: bool, errors: Faults) -> None:
     if not subject.name:
-        faults.required(f"{path}.name")
+        errors.required(f"{path}.name")
     if subject.kind not in SUBJECTS:
-        faults.not_supported(f"{path}.kind", subject.kind, SUBJECTS, in_order=True)
+        errors.not_supported(f"{path}.kind", subject.kind, SUBJECTS, in_order=True)
     elif subject.kind != "ServiceAccount":
         if subject.apiGroup != GROUP:
-            faults.not_supported(f"{path}.apiGroup", subject.apiGroup, (GROUP,))
+            errors.not_supported(f"{path}.apiGroup", subject.apiGroup, (GROUP,))
     else:
         if subject.name:
-            faults.each_invalid(f"{path}.name", subject.name, names.dns_subdomain(subject.name))
+            errors.each_invalid(f"{path}.name", subject.name, names.dns_subdomain(subject.name))
         if subject.apiGroup:
-            faults.not_supported(f"{path}.apiGroup", subject.apiGroup, ("",))
+            errors.not_supported(f"{path}.apiGroup", subject.apiGroup, ("",))
         if not subject.namespace and not is_namespaced:
-            faults.required(f"{path}.namespace")
+            errors.required(f"{path}.namespace")
 
 
-def validate_binding_update(new: Any, old: Any, faults: Faults) -> None:
+def validate_binding_update(new: Any, old: Any, errors: Faults) -> None:
     """The role cannot change. Otherwise a user who may bind one role could switch the binding to another."""
     if new.roleRef != old.roleRef:
-        faults.invalid("roleRef", go_form(new.roleRef), "cannot change roleRef")
+        errors.invalid("roleRef", go_form(new.roleRef), "cannot change roleRef")

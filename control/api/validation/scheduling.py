@@ -6,7 +6,7 @@ from control.api.validation.pod import PREEMPTION_POLICIES
 from protos.k8s.scheduling_v1_pb2 import PriorityClass
 
 
-def validate_priority_class(priority_class: PriorityClass, faults: Faults) -> None:
+def validate_priority_class(priority_class: PriorityClass, errors: Faults) -> None:
     """Names that begin with ``system-``, and values above ``USER_MAX``, are reserved for the cluster's own classes."""
     name, value = priority_class.metadata.name, priority_class.value
     if name.startswith("system-"):
@@ -16,15 +16,15 @@ def validate_priority_class(priority_class: PriorityClass, faults: Faults) -> No
             problem = f"value of {name} PriorityClass must be {known}" if value != known else ""
         if problem:
             message = "priority class names with 'system-' prefix are reserved for system use only"
-            faults.forbidden("metadata.name", f"{message}. error: {problem}")
+            errors.forbidden("metadata.name", f"{message}. error: {problem}")
     elif value > priorities.USER_MAX:
         detail = f"maximum allowed value of a user defined priority is {priorities.USER_MAX}"
-        faults.forbidden("value", detail)
-    faults.one_of("preemptionPolicy", priority_class.preemptionPolicy, PREEMPTION_POLICIES, in_order=True)
+        errors.forbidden("value", detail)
+    errors.one_of("preemptionPolicy", priority_class.preemptionPolicy, PREEMPTION_POLICIES, in_order=True)
 
 
-def validate_priority_class_update(new: PriorityClass, old: PriorityClass, faults: Faults) -> None:
+def validate_priority_class_update(new: PriorityClass, old: PriorityClass, errors: Faults) -> None:
     """Value and preemption policy cannot change, because existing pods have copies of them."""
     if new.value != old.value:
-        faults.forbidden("value", "may not be changed in an update.")
-    faults.immutable("preemptionPolicy", new.preemptionPolicy, old.preemptionPolicy)
+        errors.forbidden("value", "may not be changed in an update.")
+    errors.immutable("preemptionPolicy", new.preemptionPolicy, old.preemptionPolicy)

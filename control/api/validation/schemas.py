@@ -9,9 +9,9 @@ from collections.abc import Iterable, Iterator
 from typing import Any
 
 from control.api.custom.correlation import LIST_KEYS, LIST_TYPE
-from control.api.custom.pruning import EMBEDDED, PRESERVE, prune
+from control.api.custom.pruning import EMBEDDED, INT_OR_STRING, PRESERVE, prune
 from control.api.patterns import PatternError, regex
-from control.api.validation.custom import INT_OR_STRING, check
+from control.api.validation.custom import check
 from control.api.validation.faults import NULL, Faults
 
 Schema = dict[str, Any]
@@ -31,37 +31,37 @@ INT_OR_STRING_TYPES = [{"type": "integer"}, {"type": "string"}]
 IN_ROOT = "must not specify anything other than name and generateName, but metadata is implicitly specified"
 
 
-def check_schema(schema: Schema, path: str, faults: Faults) -> None:
+def check_schema(schema: Schema, path: str, errors: Faults) -> None:
     """Report why ``schema`` cannot be the schema of a kind."""
     if schema.get("nullable"):
-        faults.forbidden(f"{path}.nullable", "nullable cannot be true at the root")
+        errors.forbidden(f"{path}.nullable", "nullable cannot be true at the root")
     if schema.get("type") not in (None, "object"):
-        faults.invalid(f"{path}.type", schema["type"], "must be object at the root")
+        errors.invalid(f"{path}.type", schema["type"], "must be object at the root")
     if "additionalProperties" in schema:
-        faults.forbidden(f"{path}.additionalProperties", "must not be used at the root")
+        errors.forbidden(f"{path}.additionalProperties", "must not be used at the root")
     metadata = schema.get("properties", {}).get("metadata", {})
     if set(metadata) - {"type", "properties"} or set(metadata.get("properties", ())) - {"name", "generateName"}:
-        faults.forbidden(f"{path}.properties[metadata]", IN_ROOT)
-    _check(schema, path, "at the root", faults)
+        errors.forbidden(f"{path}.properties[metadata]", IN_ROOT)
+    _check(schema, path, "at the root", errors)
 
 
-def _check(schema: Schema, path: str, location: str, faults: Faults) -> None:
-    _check_type(schema, path, location, faults)
-    _check_keywords(schema, path, faults)
-    _check_list_type(schema, path, faults)
-    _check_rules(schema.get("x-kubernetes-validations", ()), f"{path}.x-kubernetes-validations", faults)
+def _check(schema: Schema, path: str, location: str, errors: Faults) -> None:
+    _check_type(schema, path, location, errors)
+    _check_keywords(schema, path, errors)
+    _check_list_type(schema, path, errors)
+    _check_rules(schema.get("x-kubernetes-validations", ()), f"{path}.x-kubernetes-validations", errors)
     if "default" in schema:
-        _check_default(schema, path, faults)
+        _check_default(schema, path, errors)
     type_declarations = _int_or_string(schema)
     for at, subschema in _nested(schema):
         if not at.startswith(type_declarations):
-            _check_nested(subschema, f"{path}.{at}", faults)
+            _check_nested(subschema, f"{path}.{at}", errors)
     for key, child in schema.get("properties", {}).items():
-        _check(child, f"{path}.properties[{key}]", "for specified object fields", faults)
+        _check(child, f"{path}.properties[{key}]", "for specified object fields", errors)
     if isinstance(others := schema.get("additionalProperties"), dict):
-        _check(others, f"{path}.additionalProperties", "for specified object fields", faults)
+        _check(others, f"{path}.additionalProperties", "for specified object fields", errors)
     if isinstance(items := schema.get("items"), dict):
-        _check(items, f"{path}.items", "for specified array items", faults)
+        _check(items, f"{path}.items", "for specified array items", errors)
 
 
 def _nested(schema: Schema) -> Iterator[tuple[str, Schema]]:
@@ -78,112 +78,112 @@ def _int_or_string(schema: Schema) -> tuple[str, ...]:
     return tuple(at for at, candidate in candidates if candidate.get("anyOf") == INT_OR_STRING_TYPES)
 
 
-def _check_type(schema: Schema, path: str, location: str, faults: Faults) -> None:
+def _check_type(schema: Schema, path: str, location: str, errors: Faults) -> None:
     type_ = schema.get("type")
     if type_ and type_ not in TYPES:
-        faults.not_supported(f"{path}.type", type_, TYPES)
+        errors.not_supported(f"{path}.type", type_, TYPES)
     if schema.get(EMBEDDED) and type_ != "object":
-        faults.required(f"{path}.type", "must be object if x-kubernetes-embedded-resource is true")
+        errors.required(f"{path}.type", "must be object if x-kubernetes-embedded-resource is true")
     elif not type_ and not schema.get(INT_OR_STRING) and not schema.get(PRESERVE):
-        faults.required(f"{path}.type", f"must not be empty {location}")
+        errors.required(f"{path}.type", f"must not be empty {location}")
     if schema.get(EMBEDDED) and not schema.get(PRESERVE) and not schema.get("properties"):
         message = f"must not be empty if {EMBEDDED} is true without {PRESERVE}"
-        faults.required(f"{path}.properties", message)
+        errors.required(f"{path}.properties", message)
     if type_ == "array" and "items" not in schema:
-        faults.required(f"{path}.items", "must be specified")
+        errors.required(f"{path}.items", "must be specified")
     if isinstance(schema.get("items"), list):
-        faults.forbidden(f"{path}.items", "items must be a schema object and not an array")
+        errors.forbidden(f"{path}.items", "items must be a schema object and not an array")
     if schema.get("properties") and schema.get("additionalProperties", True) is not True:
-        faults.forbidden(f"{path}.additionalProperties", "additionalProperties and properties are mutual exclusive")
+        errors.forbidden(f"{path}.additionalProperties", "additionalProperties and properties are mutual exclusive")
     if schema.get(PRESERVE) is False:
-        faults.invalid(f"{path}.{PRESERVE}", False, "must be true or undefined")
+        errors.invalid(f"{path}.{PRESERVE}", False, "must be true or undefined")
     for name in (PRESERVE, EMBEDDED):
         if schema.get(INT_OR_STRING) and schema.get(name):
-            faults.invalid(f"{path}.{name}", True, "must be false if x-kubernetes-int-or-string is true")
+            errors.invalid(f"{path}.{name}", True, "must be false if x-kubernetes-int-or-string is true")
 
 
-def _check_keywords(schema: Schema, path: str, faults: Faults) -> None:
+def _check_keywords(schema: Schema, path: str, errors: Faults) -> None:
     for name in REFUSED:
         if name in schema:
-            faults.forbidden(f"{path}.{name}", f"{name} is not supported")
+            errors.forbidden(f"{path}.{name}", f"{name} is not supported")
     if schema.get("uniqueItems"):
         message = "uniqueItems cannot be set to true since the runtime complexity becomes quadratic"
-        faults.forbidden(f"{path}.uniqueItems", message)
+        errors.forbidden(f"{path}.uniqueItems", message)
     try:
         if "pattern" in schema:
             regex(schema["pattern"])
     except PatternError as err:
         message = f"must be a valid regular expression, but isn't: {err}"
-        faults.invalid(f"{path}.pattern", schema["pattern"], message)
+        errors.invalid(f"{path}.pattern", schema["pattern"], message)
 
 
-def _check_rules(rules: Iterable[Schema], path: str, faults: Faults) -> None:
+def _check_rules(rules: Iterable[Schema], path: str, errors: Faults) -> None:
     """Check the fields of CEL rules, but not their expressions."""
     for index, rule in enumerate(rules):
         at, message, expression = f"{path}[{index}]", rule.get("message", ""), rule.get("rule", "").strip()
         if not expression:
-            faults.required(f"{at}.rule", "rule is not specified")
+            errors.required(f"{at}.rule", "rule is not specified")
         elif message and not message.strip():
-            faults.invalid(f"{at}.message", message, "must be non-empty if specified")
+            errors.invalid(f"{at}.message", message, "must be non-empty if specified")
         elif "\n" in message.strip():
-            faults.invalid(f"{at}.message", message, "must not contain line breaks")
+            errors.invalid(f"{at}.message", message, "must not contain line breaks")
         elif "\n" in expression and not message:
-            faults.required(f"{at}.message", "message must be specified if rule contains line breaks")
+            errors.required(f"{at}.message", "message must be specified if rule contains line breaks")
         if "reason" in rule and rule["reason"] not in REASONS:
-            faults.not_supported(f"{at}.reason", rule["reason"], REASONS)
+            errors.not_supported(f"{at}.reason", rule["reason"], REASONS)
 
 
-def _check_list_type(schema: Schema, path: str, faults: Faults) -> None:
+def _check_list_type(schema: Schema, path: str, errors: Faults) -> None:
     for name, type_, known in (
         (LIST_TYPE, "array", ("atomic", "set", "map")),
         (MAP_TYPE, "object", ("atomic", "granular")),
     ):
         if name in schema and not schema.get("type"):
-            faults.required(f"{path}.type", f"must be {type_} if {name} is specified")
+            errors.required(f"{path}.type", f"must be {type_} if {name} is specified")
         elif name in schema and schema["type"] != type_:
-            faults.invalid(f"{path}.type", schema["type"], f"must be {type_} if {name} is specified")
+            errors.invalid(f"{path}.type", schema["type"], f"must be {type_} if {name} is specified")
         if name in schema and schema[name] not in known:
-            faults.not_supported(f"{path}.{name}", schema[name], known)
+            errors.not_supported(f"{path}.{name}", schema[name], known)
     keys, items = schema.get(LIST_KEYS, []), schema.get("items") or {}
     if (schema.get(LIST_TYPE) == "map") != bool(keys):
         if keys:
-            faults.required(f"{path}.{LIST_TYPE}", "must be map if x-kubernetes-list-map-keys is non-empty")
+            errors.required(f"{path}.{LIST_TYPE}", "must be map if x-kubernetes-list-map-keys is non-empty")
         else:
-            faults.required(f"{path}.{LIST_KEYS}", "must not be empty if x-kubernetes-list-type is map")
+            errors.required(f"{path}.{LIST_KEYS}", "must not be empty if x-kubernetes-list-type is map")
     if schema.get(LIST_TYPE) == "map" and items.get("type") != "object":
         message = "must be object if parent array's x-kubernetes-list-type is map"
-        faults.invalid(f"{path}.items.type", items.get("type", ""), message)
+        errors.invalid(f"{path}.items.type", items.get("type", ""), message)
         return
     if schema.get(LIST_TYPE) == "set" and items.get("type") == "object" and items.get(MAP_TYPE) != "atomic":
         message = "must be atomic as item of a list with x-kubernetes-list-type=set"
-        faults.invalid(f"{path}.items.{MAP_TYPE}", NULL, message)
+        errors.invalid(f"{path}.items.{MAP_TYPE}", NULL, message)
     for key in keys if schema.get(LIST_TYPE) == "map" else ():
         property_ = items.get("properties", {}).get(key)
         if property_ is None:
-            faults.invalid(f"{path}.{LIST_KEYS}", keys, "entries must all be names of item properties")
+            errors.invalid(f"{path}.{LIST_KEYS}", keys, "entries must all be names of item properties")
         elif key not in items.get("required", ()) and "default" not in property_:
             message = (
                 "this property is in x-kubernetes-list-map-keys, so it must have a default or be a required property"
             )
-            faults.required(f"{path}.items.properties[{key}].default", message)
+            errors.required(f"{path}.items.properties[{key}].default", message)
 
 
-def _check_default(schema: Schema, path: str, faults: Faults) -> None:
+def _check_default(schema: Schema, path: str, errors: Faults) -> None:
     default = copy.deepcopy(schema["default"])
     if prune(default, schema):
-        faults.invalid(f"{path}.default", schema["default"], "must not have unknown fields")
-    check(schema["default"], schema, f"{path}.default", faults)
+        errors.invalid(f"{path}.default", schema["default"], "must not have unknown fields")
+    check(schema["default"], schema, f"{path}.default", errors)
 
 
-def _check_nested(schema: Schema, path: str, faults: Faults) -> None:
+def _check_nested(schema: Schema, path: str, errors: Faults) -> None:
     """Schemas within allOf, anyOf, oneOf and not may constrain values, but not set types, defaults or extensions."""
     for name in schema:
         if name in BARE or name.startswith("x-kubernetes-"):
-            faults.forbidden(f"{path}.{name}", f"must be {UNSET.get(name, 'empty')} to be structural")
+            errors.forbidden(f"{path}.{name}", f"must be {UNSET.get(name, 'empty')} to be structural")
     children = [(f"properties[{key}]", child) for key, child in schema.get("properties", {}).items()]
     if isinstance(items := schema.get("items"), dict):
         children.append(("items", items))
     for at, child in (*children, *_nested(schema)):
         if at == "properties[metadata]":
-            faults.forbidden(f"{path}.{at}", "must not be specified in a nested context")
-        _check_nested(child, f"{path}.{at}", faults)
+            errors.forbidden(f"{path}.{at}", "must not be specified in a nested context")
+        _check_nested(child, f"{path}.{at}", errors)

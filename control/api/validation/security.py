@@ -20,107 +20,107 @@ SYSCTL_MAX = 253
 IPC_SYSCTLS, NET_SYSCTLS = ("kernel/shm", "kernel/msg", "fs/mqueue/", "kernel/sem"), ("net/",)
 
 
-def validate_pod_security(spec: core.PodSpec, path: str, faults: Faults) -> None:
+def validate_pod_security(spec: core.PodSpec, path: str, errors: Faults) -> None:
     """Check the security context that all containers of a pod have in common."""
     security, at = spec.securityContext, f"{path}.securityContext"
     for name in ("fsGroup", "runAsUser", "runAsGroup"):
-        _validate_id(getattr(security, name), f"{at}.{name}", faults)
+        _validate_id(getattr(security, name), f"{at}.{name}", errors)
     for index, group in enumerate(security.supplementalGroups):
-        _validate_id(group, f"{at}.supplementalGroups[{index}]", faults)
+        _validate_id(group, f"{at}.supplementalGroups[{index}]", errors)
     if spec.shareProcessNamespace and spec.hostPID:
         message = "ShareProcessNamespace and HostPID cannot both be enabled"
-        faults.invalid(f"{at}.shareProcessNamespace", True, message)
-    _validate_sysctls(spec, f"{at}.sysctls", faults)
+        errors.invalid(f"{at}.shareProcessNamespace", True, message)
+    _validate_sysctls(spec, f"{at}.sysctls", errors)
     if security.HasField("fsGroupChangePolicy") and security.fsGroupChangePolicy not in ("Always", "OnRootMismatch"):
-        faults.not_supported(f"{at}.fsGroupChangePolicy", security.fsGroupChangePolicy, ("Always", "OnRootMismatch"))
-    _validate_profiles(security, at, faults)
+        errors.not_supported(f"{at}.fsGroupChangePolicy", security.fsGroupChangePolicy, ("Always", "OnRootMismatch"))
+    _validate_profiles(security, at, errors)
     for name, known in (
         ("supplementalGroupsPolicy", ("Merge", "Strict")),
         ("seLinuxChangePolicy", ("Recursive",)),
     ):
         if security.HasField(name) and getattr(security, name) not in known:
-            faults.not_supported(f"{at}.{name}", getattr(security, name), known)
+            errors.not_supported(f"{at}.{name}", getattr(security, name), known)
 
 
-def validate_container_security(security: core.SecurityContext, path: str, host_users: bool, faults: Faults) -> None:
+def validate_container_security(security: core.SecurityContext, path: str, host_users: bool, errors: Faults) -> None:
     """Check the security context of one container."""
     for name in ("runAsUser", "runAsGroup"):
-        _validate_id(getattr(security, name), f"{path}.{name}", faults)
+        _validate_id(getattr(security, name), f"{path}.{name}", errors)
     if security.HasField("procMount"):
         if security.procMount not in ("Default", "Unmasked"):
-            faults.not_supported(f"{path}.procMount", security.procMount, ("Default", "Unmasked"))
+            errors.not_supported(f"{path}.procMount", security.procMount, ("Default", "Unmasked"))
         if security.procMount == "Unmasked" and host_users:
-            faults.invalid(f"{path}.procMount", "Unmasked", "`hostUsers` must be false to use `Unmasked`")
-    _validate_seccomp(security, f"{path}.seccompProfile", faults)
+            errors.invalid(f"{path}.procMount", "Unmasked", "`hostUsers` must be false to use `Unmasked`")
+    _validate_seccomp(security, f"{path}.seccompProfile", errors)
     if security.HasField("allowPrivilegeEscalation") and not security.allowPrivilegeEscalation:
         message = "cannot set `allowPrivilegeEscalation` to false and "
         if security.privileged:
-            faults.invalid(path, go_form(security), f"{message}`privileged` to true")
+            errors.invalid(path, go_form(security), f"{message}`privileged` to true")
         if "CAP_SYS_ADMIN" in security.capabilities.add:
-            faults.invalid(path, go_form(security), f"{message}`capabilities.Add` CAP_SYS_ADMIN")
-    _validate_apparmor(security, f"{path}.appArmorProfile", faults)
+            errors.invalid(path, go_form(security), f"{message}`capabilities.Add` CAP_SYS_ADMIN")
+    _validate_apparmor(security, f"{path}.appArmorProfile", errors)
 
 
-def _validate_id(number: int, path: str, faults: Faults) -> None:
-    faults.each_invalid(path, number, names.in_range(number, 0, ID_MAX))
+def _validate_id(number: int, path: str, errors: Faults) -> None:
+    errors.each_invalid(path, number, names.in_range(number, 0, ID_MAX))
 
 
-def _validate_profiles(security: Any, path: str, faults: Faults) -> None:
-    _validate_seccomp(security, f"{path}.seccompProfile", faults)
-    _validate_apparmor(security, f"{path}.appArmorProfile", faults)
+def _validate_profiles(security: Any, path: str, errors: Faults) -> None:
+    _validate_seccomp(security, f"{path}.seccompProfile", errors)
+    _validate_apparmor(security, f"{path}.appArmorProfile", errors)
 
 
-def _validate_seccomp(security: Any, path: str, faults: Faults) -> None:
+def _validate_seccomp(security: Any, path: str, errors: Faults) -> None:
     if not security.HasField("seccompProfile"):
         return
     profile, at = security.seccompProfile, f"{path}.localhostProfile"
     if not profile.type:
-        faults.required(f"{path}.type", "type is required when seccompProfile is set")
+        errors.required(f"{path}.type", "type is required when seccompProfile is set")
     elif profile.type not in PROFILES:
-        faults.not_supported(f"{path}.type", profile.type, PROFILES)
+        errors.not_supported(f"{path}.type", profile.type, PROFILES)
     if profile.type != "Localhost":
         if profile.HasField("localhostProfile"):
-            faults.invalid(at, go_form(profile), "can only be set when seccomp type is Localhost")
+            errors.invalid(at, go_form(profile), "can only be set when seccomp type is Localhost")
     elif not profile.HasField("localhostProfile"):
-        faults.required(at, "must be set when seccomp type is Localhost")
+        errors.required(at, "must be set when seccomp type is Localhost")
     else:
-        faults.each_invalid(at, profile.localhostProfile, names.relative_path(profile.localhostProfile))
+        errors.each_invalid(at, profile.localhostProfile, names.relative_path(profile.localhostProfile))
 
 
-def _validate_apparmor(security: Any, path: str, faults: Faults) -> None:
+def _validate_apparmor(security: Any, path: str, errors: Faults) -> None:
     if not security.HasField("appArmorProfile"):
         return
     profile, at = security.appArmorProfile, f"{path}.localhostProfile"
     name = profile.localhostProfile
     if not profile.type:
-        faults.required(f"{path}.type", "type is required when appArmorProfile is set")
+        errors.required(f"{path}.type", "type is required when appArmorProfile is set")
     elif profile.type not in PROFILES:
-        faults.not_supported(f"{path}.type", profile.type, PROFILES)
+        errors.not_supported(f"{path}.type", profile.type, PROFILES)
     elif profile.type != "Localhost":
         if profile.HasField("localhostProfile"):
-            faults.invalid(at, name, "can only be set when AppArmor type is Localhost")
+            errors.invalid(at, name, "can only be set when AppArmor type is Localhost")
     elif name != name.strip():
-        faults.invalid(at, name, "must not be padded with whitespace")
+        errors.invalid(at, name, "must not be padded with whitespace")
     elif not name:
-        faults.required(at, "must be set when AppArmor type is Localhost")
+        errors.required(at, "must be set when AppArmor type is Localhost")
     elif len(name) > PROFILE_PATH_MAX:
-        faults.too_long(at, PROFILE_PATH_MAX)
+        errors.too_long(at, PROFILE_PATH_MAX)
 
 
-def _validate_sysctls(spec: core.PodSpec, path: str, faults: Faults) -> None:
+def _validate_sysctls(spec: core.PodSpec, path: str, errors: Faults) -> None:
     seen = set()
     for index, entry in enumerate(spec.securityContext.sysctls):
         at, name = f"{path}[{index}].name", entry.name
         if not name:
-            faults.required(at)
+            errors.required(at)
         elif len(name) > SYSCTL_MAX or not SYSCTL.fullmatch(name):
             message = f"must have at most {SYSCTL_MAX} characters and match regex ^{SYSCTL.pattern}$"
-            faults.invalid(at, name, message)
+            errors.invalid(at, name, message)
         elif name in seen:
-            faults.duplicate(at, name)
+            errors.duplicate(at, name)
         seen.add(name)
         plain = name.replace(".", "/")
         if spec.hostNetwork and plain.startswith(NET_SYSCTLS):
-            faults.invalid(at, name, "may not be specified when 'hostNetwork' is true")
+            errors.invalid(at, name, "may not be specified when 'hostNetwork' is true")
         elif spec.hostIPC and plain.startswith(IPC_SYSCTLS):
-            faults.invalid(at, name, "may not be specified when 'hostIPC' is true")
+            errors.invalid(at, name, "may not be specified when 'hostIPC' is true")

@@ -20,153 +20,153 @@ ONLY_BALANCED = "may only be used when `type` is 'LoadBalancer'"
 UNCHANGED = "may not change once set"
 
 
-def validate_service(service: core.Service, faults: Faults) -> None:
+def validate_service(service: core.Service, errors: Faults) -> None:
     """Check a service whose defaults and addresses are set."""
     spec = service.spec
     if not spec.ports and spec.clusterIP != HEADLESS and spec.type != "ExternalName":
-        faults.required("spec.ports")
+        errors.required("spec.ports")
     if spec.type in NODE_PORTS and spec.clusterIP == HEADLESS:
-        faults.invalid("spec.clusterIPs[0]", HEADLESS, f"may not be set to 'None' for {spec.type} services")
+        errors.invalid("spec.clusterIPs[0]", HEADLESS, f"may not be set to 'None' for {spec.type} services")
     if spec.type == "ExternalName":
-        _validate_external_name(spec, faults)
+        _validate_external_name(spec, errors)
     seen: set[str] = set()
     for index, port in enumerate(spec.ports):
-        _validate_port(port, f"spec.ports[{index}]", len(spec.ports) > 1, seen, faults)
-    validate_labels(spec.selector, "spec.selector", faults)
-    _validate_affinity(spec, faults)
+        _validate_port(port, f"spec.ports[{index}]", len(spec.ports) > 1, seen, errors)
+    validate_labels(spec.selector, "spec.selector", errors)
+    _validate_affinity(spec, errors)
     if spec.type != "ExternalName":
-        _validate_addresses(spec, faults)
+        _validate_addresses(spec, errors)
     for index, address in enumerate(spec.externalIPs):
         problems = names.ip(address) or names.endpoint_ip(address)
-        faults.each_invalid(f"spec.externalIPs[{index}]", address, problems)
-    faults.one_of("spec.type", spec.type, TYPES)
-    _validate_unique_ports(spec, faults)
-    _validate_load_balancer(spec, faults)
-    _validate_policies(service, faults)
+        errors.each_invalid(f"spec.externalIPs[{index}]", address, problems)
+    errors.one_of("spec.type", spec.type, TYPES)
+    _validate_unique_ports(spec, errors)
+    _validate_load_balancer(spec, errors)
+    _validate_policies(service, errors)
 
 
-def _validate_external_name(spec: core.ServiceSpec, faults: Faults) -> None:
+def _validate_external_name(spec: core.ServiceSpec, errors: Faults) -> None:
     for name in ("clusterIPs", "ipFamilies"):
         if getattr(spec, name):
-            faults.forbidden(f"spec.{name}", "may not be set for ExternalName services")
+            errors.forbidden(f"spec.{name}", "may not be set for ExternalName services")
     if spec.HasField("ipFamilyPolicy"):
-        faults.forbidden("spec.ipFamilyPolicy", "may not be set for ExternalName services")
+        errors.forbidden("spec.ipFamilyPolicy", "may not be set for ExternalName services")
     name = spec.externalName.removesuffix(".")
     if not name:
-        faults.required("spec.externalName")
+        errors.required("spec.externalName")
     else:
-        faults.each_invalid("spec.externalName", name, names.dns_subdomain(name))
+        errors.each_invalid("spec.externalName", name, names.dns_subdomain(name))
 
 
-def _validate_port(port: core.ServicePort, path: str, is_one_of_many: bool, seen: set[str], faults: Faults) -> None:
+def _validate_port(port: core.ServicePort, path: str, is_one_of_many: bool, seen: set[str], errors: Faults) -> None:
     if port.name or is_one_of_many:
-        faults.unique_name(f"{path}.name", port.name, names.dns_label, seen)
-    faults.each_invalid(f"{path}.port", port.port, names.port(port.port))
-    faults.one_of(f"{path}.protocol", port.protocol, names.PROTOCOLS)
-    validate_target(port.targetPort, f"{path}.targetPort", faults)
+        errors.unique_name(f"{path}.name", port.name, names.dns_label, seen)
+    errors.each_invalid(f"{path}.port", port.port, names.port(port.port))
+    errors.one_of(f"{path}.protocol", port.protocol, names.PROTOCOLS)
+    validate_target(port.targetPort, f"{path}.targetPort", errors)
     if port.HasField("appProtocol"):
-        faults.each_invalid(f"{path}.appProtocol", port.appProtocol, names.qualified(port.appProtocol))
+        errors.each_invalid(f"{path}.appProtocol", port.appProtocol, names.qualified(port.appProtocol))
 
 
-def _validate_affinity(spec: core.ServiceSpec, faults: Faults) -> None:
-    faults.one_of("spec.sessionAffinity", spec.sessionAffinity, ("ClientIP", "None"))
+def _validate_affinity(spec: core.ServiceSpec, errors: Faults) -> None:
+    errors.one_of("spec.sessionAffinity", spec.sessionAffinity, ("ClientIP", "None"))
     timeout_s = spec.sessionAffinityConfig.clientIP.timeoutSeconds
     if spec.sessionAffinity == "ClientIP" and not 0 < timeout_s <= AFFINITY_S_MAX:
         detail = f"must be greater than 0 and less than {AFFINITY_S_MAX}"
-        faults.invalid("spec.sessionAffinityConfig.clientIP.timeoutSeconds", timeout_s, detail)
+        errors.invalid("spec.sessionAffinityConfig.clientIP.timeoutSeconds", timeout_s, detail)
 
 
-def _validate_addresses(spec: core.ServiceSpec, faults: Faults) -> None:
+def _validate_addresses(spec: core.ServiceSpec, errors: Faults) -> None:
     """Check the cluster IPs and their families."""
     path, addresses = "spec.clusterIPs", [*spec.clusterIPs]
     if spec.clusterIP and not addresses:
-        faults.required(path)
+        errors.required(path)
     elif spec.clusterIP != (addresses or [""])[0]:
         message = (
             "first value must match `clusterIP`"
             if spec.clusterIP
             else "must be empty when `clusterIP` is not specified"
         )
-        faults.invalid(path, addresses, message)
+        errors.invalid(path, addresses, message)
     for index, family in enumerate(spec.ipFamilies):
         if family not in FAMILIES:
-            faults.not_supported(f"spec.ipFamilies[{index}]", family, FAMILIES)
+            errors.not_supported(f"spec.ipFamilies[{index}]", family, FAMILIES)
         if family in spec.ipFamilies[:index]:
-            faults.duplicate(f"spec.ipFamilies[{index}]", family)
+            errors.duplicate(f"spec.ipFamilies[{index}]", family)
     if spec.HasField("ipFamilyPolicy") and spec.ipFamilyPolicy not in FAMILY_POLICIES:
-        faults.not_supported("spec.ipFamilyPolicy", spec.ipFamilyPolicy, FAMILY_POLICIES)
-    before = len(faults.causes)
+        errors.not_supported("spec.ipFamilyPolicy", spec.ipFamilyPolicy, FAMILY_POLICIES)
+    before = len(errors.causes)
     for index, address in enumerate(addresses):
         if index or address != HEADLESS:
-            faults.each_invalid(f"{path}[{index}]", address, names.ip(address))
+            errors.each_invalid(f"{path}[{index}]", address, names.ip(address))
         elif len(addresses) > 1:
-            faults.invalid(path, addresses, "'None' must be the first and only value")
+            errors.invalid(path, addresses, "'None' must be the first and only value")
     if len(addresses) > 2:
-        faults.invalid(path, addresses, "may only hold up to 2 values")
-    if len(faults.causes) == before and HEADLESS not in addresses:
-        _validate_families(addresses, spec.ipFamilies, path, faults)
+        errors.invalid(path, addresses, "may only hold up to 2 values")
+    if len(errors.causes) == before and HEADLESS not in addresses:
+        _validate_families(addresses, spec.ipFamilies, path, errors)
 
 
-def _validate_families(addresses: Sequence[str], families: Sequence[str], path: str, faults: Faults) -> None:
+def _validate_families(addresses: Sequence[str], families: Sequence[str], path: str, errors: Faults) -> None:
     versions = [f"IPv{ipaddress.ip_address(address).version}" for address in addresses]
     if len({*versions}) < len(versions):
-        faults.invalid(path, [*addresses], "may specify no more than one IP for each IP family")
+        errors.invalid(path, [*addresses], "may specify no more than one IP for each IP family")
     for index, (address, version, family) in enumerate(zip(addresses, versions, families, strict=False)):
         if family in FAMILIES and family != version:
             message = f"expected an {family} value as indicated by `ipFamilies[{index}]`"
-            faults.invalid(f"{path}[{index}]", address, message)
+            errors.invalid(f"{path}[{index}]", address, message)
 
 
-def _validate_unique_ports(spec: core.ServiceSpec, faults: Faults) -> None:
+def _validate_unique_ports(spec: core.ServiceSpec, errors: Faults) -> None:
     """Ports and node ports must be unique per protocol."""
     for index, port in enumerate(spec.ports):
         if port.nodePort and spec.type == "ClusterIP":
-            faults.forbidden(f"spec.ports[{index}].nodePort", "may not be used when `type` is 'ClusterIP'")
+            errors.forbidden(f"spec.ports[{index}].nodePort", "may not be used when `type` is 'ClusterIP'")
     for index, port in enumerate(spec.ports):
         others = spec.ports[:index]
         if port.nodePort and any(
             (port.protocol, port.nodePort) == (other.protocol, other.nodePort) for other in others
         ):
-            faults.duplicate(f"spec.ports[{index}].nodePort", port.nodePort)
+            errors.duplicate(f"spec.ports[{index}].nodePort", port.nodePort)
     for index, port in enumerate(spec.ports):
         if any((port.protocol, port.port) == (other.protocol, other.port) for other in spec.ports[:index]):
             port_json = f'{{"Name":"","Protocol":"{port.protocol}","AppProtocol":null,"Port":{port.port},"TargetPort":0'
-            faults.duplicate(f"spec.ports[{index}]", Shown(f'{port_json},"NodePort":0}}'))
+            errors.duplicate(f"spec.ports[{index}]", Shown(f'{port_json},"NodePort":0}}'))
 
 
-def _validate_load_balancer(spec: core.ServiceSpec, faults: Faults) -> None:
+def _validate_load_balancer(spec: core.ServiceSpec, errors: Faults) -> None:
     is_load_balancer, path = spec.type == "LoadBalancer", "spec.LoadBalancerSourceRanges"
     if spec.loadBalancerSourceRanges and not is_load_balancer:
-        faults.forbidden(path, ONLY_BALANCED)
+        errors.forbidden(path, ONLY_BALANCED)
     for index, text in enumerate(spec.loadBalancerSourceRanges):
-        faults.each_invalid(f"{path}[{index}]", text.strip(), names.first_cidr(text.strip()))
+        errors.each_invalid(f"{path}[{index}]", text.strip(), names.first_cidr(text.strip()))
     if spec.HasField("allocateLoadBalancerNodePorts") and not is_load_balancer:
-        faults.forbidden("spec.allocateLoadBalancerNodePorts", ONLY_BALANCED)
+        errors.forbidden("spec.allocateLoadBalancerNodePorts", ONLY_BALANCED)
     if spec.HasField("loadBalancerClass"):
         if is_load_balancer:
             class_ = spec.loadBalancerClass
-            faults.each_invalid("spec.loadBalancerClass", class_, names.qualified(class_))
+            errors.each_invalid("spec.loadBalancerClass", class_, names.qualified(class_))
         else:
-            faults.forbidden("spec.loadBalancerClass", ONLY_BALANCED)
+            errors.forbidden("spec.loadBalancerClass", ONLY_BALANCED)
 
 
-def _validate_policies(service: core.Service, faults: Faults) -> None:
+def _validate_policies(service: core.Service, errors: Faults) -> None:
     """Check the traffic policies, the health check node port and the traffic distribution."""
     spec, path = service.spec, "spec.externalTrafficPolicy"
     if spec.type in NODE_PORTS or (spec.type == "ClusterIP" and spec.externalIPs):
-        faults.one_of(path, spec.externalTrafficPolicy, POLICIES)
+        errors.one_of(path, spec.externalTrafficPolicy, POLICIES)
     elif spec.externalTrafficPolicy:
-        faults.invalid(path, spec.externalTrafficPolicy, "may only be set for externally-accessible services")
+        errors.invalid(path, spec.externalTrafficPolicy, "may only be set for externally-accessible services")
     port = spec.healthCheckNodePort
     if wants_health_port(service):
-        faults.each_invalid("spec.healthCheckNodePort", port, names.port(port))
+        errors.each_invalid("spec.healthCheckNodePort", port, names.port(port))
     elif port:
         detail = "may only be set when `type` is 'LoadBalancer' and `externalTrafficPolicy` is 'Local'"
-        faults.invalid("spec.healthCheckNodePort", port, detail)
+        errors.invalid("spec.healthCheckNodePort", port, detail)
     if spec.HasField("internalTrafficPolicy") and spec.internalTrafficPolicy not in POLICIES:
-        faults.not_supported("spec.internalTrafficPolicy", spec.internalTrafficPolicy, POLICIES)
+        errors.not_supported("spec.internalTrafficPolicy", spec.internalTrafficPolicy, POLICIES)
     if spec.HasField("trafficDistribution") and spec.trafficDistribution not in DISTRIBUTIONS:
-        faults.not_supported("spec.trafficDistribution", spec.trafficDistribution, DISTRIBUTIONS, in_order=True)
+        errors.not_supported("spec.trafficDistribution", spec.trafficDistribution, DISTRIBUTIONS, in_order=True)
 
 
 def wants_health_port(service: core.Service) -> bool:
@@ -174,17 +174,17 @@ def wants_health_port(service: core.Service) -> bool:
     return service.spec.type == "LoadBalancer" and service.spec.externalTrafficPolicy == "Local"
 
 
-def validate_service_update(new: core.Service, old: core.Service, faults: Faults) -> None:
+def validate_service_update(new: core.Service, old: core.Service, errors: Faults) -> None:
     """The addresses cannot change, unless the service becomes or was an ExternalName service."""
     types = {new.spec.type, old.spec.type}
     if "ExternalName" not in types:
         for index, (address, before) in enumerate(zip(new.spec.clusterIPs, old.spec.clusterIPs, strict=False)):
             if address != before:
-                faults.invalid(f"spec.clusterIPs[{index}]", [*new.spec.clusterIPs], UNCHANGED)
+                errors.invalid(f"spec.clusterIPs[{index}]", [*new.spec.clusterIPs], UNCHANGED)
         if [*new.spec.ipFamilies][:1] != [*old.spec.ipFamilies][:1]:
-            faults.invalid("spec.ipFamilies[0]", [*new.spec.ipFamilies], UNCHANGED)
+            errors.invalid("spec.ipFamilies[0]", [*new.spec.ipFamilies], UNCHANGED)
     if types == {"LoadBalancer"}:
-        faults.fixed("loadBalancerClass", new.spec, old.spec, detail=UNCHANGED)
+        errors.fixed("loadBalancerClass", new.spec, old.spec, detail=UNCHANGED)
     keeps_health_port = wants_health_port(new) and wants_health_port(old)
     if keeps_health_port and new.spec.healthCheckNodePort != old.spec.healthCheckNodePort:
-        faults.forbidden("spec.healthCheckNodePort", "field is immutable")
+        errors.forbidden("spec.healthCheckNodePort", "field is immutable")

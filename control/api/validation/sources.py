@@ -45,7 +45,7 @@ Check = Callable[[Any, str, Faults], None]
 
 
 def validate_sources(
-    sources: Any, order: Sequence[str], path: str, faults: Faults, extra_checks: dict[str, Check] | None = None
+    sources: Any, order: Sequence[str], path: str, errors: Faults, extra_checks: dict[str, Check] | None = None
 ) -> str:
     """Check that there is exactly one source, and validate it. Returns its name.
 
@@ -54,139 +54,139 @@ def validate_sources(
     present = [name for name in order if name in sources.DESCRIPTOR.fields_by_name and sources.HasField(name)]
     for name in present[:1]:
         at = f"{path}.{'persistentDisk' if name == 'gcePersistentDisk' else name}"
-        _validate_required(getattr(sources, name), name, at, faults)
+        _validate_required(getattr(sources, name), name, at, errors)
         check = (extra_checks or {}).get(name) or CHECKS.get(name)
         if check:
-            check(getattr(sources, name), at, faults)
+            check(getattr(sources, name), at, errors)
     for name in present[1:]:
-        faults.forbidden(f"{path}.{NAMES_IN_ERRORS.get(name, name)}", "may not specify more than 1 volume type")
+        errors.forbidden(f"{path}.{NAMES_IN_ERRORS.get(name, name)}", "may not specify more than 1 volume type")
     if not present:
-        faults.required(path, "must specify a volume type")
+        errors.required(path, "must specify a volume type")
     return present[0] if present else ""
 
 
-def _validate_required(source: Any, name: str, path: str, faults: Faults) -> None:
+def _validate_required(source: Any, name: str, path: str, errors: Faults) -> None:
     for field in NEEDED.get(name, ()):
         if not getattr(source, field):
-            faults.required(f"{path}.{field}")
+            errors.required(f"{path}.{field}")
 
 
-def _check_host_path(source: core.HostPathVolumeSource, path: str, faults: Faults) -> None:
-    faults.each_invalid(f"{path}.path", source.path, names.no_backsteps(source.path))
-    faults.one_of(f"{path}.type", source.type, HOST_PATHS, required=False)
+def _check_host_path(source: core.HostPathVolumeSource, path: str, errors: Faults) -> None:
+    errors.each_invalid(f"{path}.path", source.path, names.no_backsteps(source.path))
+    errors.one_of(f"{path}.type", source.type, HOST_PATHS, required=False)
 
 
-def _check_local(source: core.LocalVolumeSource, path: str, faults: Faults) -> None:
-    faults.each_invalid(f"{path}.path", source.path, names.no_backsteps(source.path))
+def _check_local(source: core.LocalVolumeSource, path: str, errors: Faults) -> None:
+    errors.each_invalid(f"{path}.path", source.path, names.no_backsteps(source.path))
 
 
-def _check_repository(source: core.GitRepoVolumeSource, path: str, faults: Faults) -> None:
-    faults.each_invalid(f"{path}.directory", source.directory, names.relative_path(source.directory))
+def _check_repository(source: core.GitRepoVolumeSource, path: str, errors: Faults) -> None:
+    errors.each_invalid(f"{path}.directory", source.directory, names.relative_path(source.directory))
 
 
-def _check_disk(source: Any, path: str, faults: Faults) -> None:
+def _check_disk(source: Any, path: str, errors: Faults) -> None:
     if not 0 <= source.partition <= 255:
-        faults.invalid(f"{path}.partition", source.partition, "must be between 1 and 255, inclusive")
+        errors.invalid(f"{path}.partition", source.partition, "must be between 1 and 255, inclusive")
 
 
-def _check_nfs(source: core.NFSVolumeSource, path: str, faults: Faults) -> None:
+def _check_nfs(source: core.NFSVolumeSource, path: str, errors: Faults) -> None:
     if not source.path.startswith("/"):
-        faults.invalid(f"{path}.path", source.path, "must be an absolute path")
+        errors.invalid(f"{path}.path", source.path, "must be an absolute path")
 
 
-def _check_iscsi(source: Any, path: str, faults: Faults) -> None:
+def _check_iscsi(source: Any, path: str, errors: Faults) -> None:
     for field, error_field in (("iqn", "iqn"), ("initiatorName", "initiatorname")):
         name = getattr(source, field)
         if name and name[:3] not in ISCSI_NAMES:
-            faults.invalid(f"{path}.{error_field}", name, "must be valid format starting with iqn, eui, or naa")
+            errors.invalid(f"{path}.{error_field}", name, "must be valid format starting with iqn, eui, or naa")
         elif name and not re.fullmatch(ISCSI_NAMES[name[:3]], name):
-            faults.invalid(f"{path}.{error_field}", name, "must be valid format")
+            errors.invalid(f"{path}.{error_field}", name, "must be valid format")
         if field == "iqn":
-            faults.each_invalid(f"{path}.lun", source.lun, names.in_range(source.lun, 0, 255))
+            errors.each_invalid(f"{path}.lun", source.lun, names.in_range(source.lun, 0, 255))
             if (source.chapAuthDiscovery or source.chapAuthSession) and not source.HasField("secretRef"):
-                faults.required(f"{path}.secretRef")
+                errors.required(f"{path}.secretRef")
 
 
-def _check_fibre_channel(source: core.FCVolumeSource, path: str, faults: Faults) -> None:
+def _check_fibre_channel(source: core.FCVolumeSource, path: str, errors: Faults) -> None:
     at = f"{path}.targetWWNs"
     if not source.targetWWNs and not source.wwids:
-        faults.required(at, "must specify either targetWWNs or wwids, but not both")
+        errors.required(at, "must specify either targetWWNs or wwids, but not both")
     if source.targetWWNs and source.wwids:
-        faults.invalid(at, list(source.targetWWNs), "targetWWNs and wwids can not be specified simultaneously")
+        errors.invalid(at, list(source.targetWWNs), "targetWWNs and wwids can not be specified simultaneously")
     if source.targetWWNs and not source.HasField("lun"):
-        faults.required(f"{path}.lun", "lun is required if targetWWNs is specified")
+        errors.required(f"{path}.lun", "lun is required if targetWWNs is specified")
     elif source.targetWWNs:
-        faults.each_invalid(f"{path}.lun", source.lun, names.in_range(source.lun, 0, 255))
+        errors.each_invalid(f"{path}.lun", source.lun, names.in_range(source.lun, 0, 255))
 
 
-def _check_flocker(source: core.FlockerVolumeSource, path: str, faults: Faults) -> None:
+def _check_flocker(source: core.FlockerVolumeSource, path: str, errors: Faults) -> None:
     if not source.datasetName and not source.datasetUUID:
-        faults.required(path, "one of datasetName and datasetUUID is required")
+        errors.required(path, "one of datasetName and datasetUUID is required")
     if source.datasetName and source.datasetUUID:
-        faults.invalid(path, "resource", "datasetName and datasetUUID can not be specified simultaneously")
+        errors.invalid(path, "resource", "datasetName and datasetUUID can not be specified simultaneously")
     if "/" in source.datasetName:
-        faults.invalid(f"{path}.datasetName", source.datasetName, "must not contain '/'")
+        errors.invalid(f"{path}.datasetName", source.datasetName, "must not contain '/'")
 
 
-def _check_quobyte(source: core.QuobyteVolumeSource, path: str, faults: Faults) -> None:
+def _check_quobyte(source: core.QuobyteVolumeSource, path: str, errors: Faults) -> None:
     message = "must be a host:port pair or multiple pairs separated by commas"
     if not source.registry:
-        faults.required(f"{path}.registry", message)
+        errors.required(f"{path}.registry", message)
     elif any(pair.count(":") != 1 for pair in source.registry.split(",")):
-        faults.invalid(f"{path}.registry", source.registry, message)
+        errors.invalid(f"{path}.registry", source.registry, message)
     if not source.volume:
-        faults.required(f"{path}.volume")
+        errors.required(f"{path}.volume")
 
 
-def _check_flex_volume(source: Any, path: str, faults: Faults) -> None:
+def _check_flex_volume(source: Any, path: str, errors: Faults) -> None:
     for key in source.options:
         if f".{key.partition('/')[0].lower()}".endswith((".kubernetes.io", ".k8s.io")):
-            faults.invalid(f"{path}.options[{key}]", key, "kubernetes.io and k8s.io namespaces are reserved")
+            errors.invalid(f"{path}.options[{key}]", key, "kubernetes.io and k8s.io namespaces are reserved")
 
 
-def _check_azure_disk(source: core.AzureDiskVolumeSource, path: str, faults: Faults) -> None:
+def _check_azure_disk(source: core.AzureDiskVolumeSource, path: str, errors: Faults) -> None:
     for field in ("diskName", "diskURI"):
         if not getattr(source, field):
-            faults.required(f"{path}.{field}")
+            errors.required(f"{path}.{field}")
     for field, known in (("cachingMode", CACHING), ("kind", DISK_KINDS)):
         if source.HasField(field) and getattr(source, field) not in known:
-            faults.not_supported(f"{path}.{field}", getattr(source, field), known)
+            errors.not_supported(f"{path}.{field}", getattr(source, field), known)
     is_managed = source.kind == "Managed"
     if not source.diskURI.startswith("/subscriptions/" if is_managed else "https://"):
         group = "/subscriptions/{sub-id}/resourcegroups/{group-name}/providers/microsoft.compute/disks/{disk-id}"
         blob = "https://{account-name}.blob.core.windows.net/{container-name}/{disk-name}.vhd"
-        faults.not_supported(f"{path}.diskURI", source.diskURI, [group if is_managed else blob])
+        errors.not_supported(f"{path}.diskURI", source.diskURI, [group if is_managed else blob])
 
 
-def _check_storageos(source: Any, path: str, faults: Faults) -> None:
+def _check_storageos(source: Any, path: str, errors: Faults) -> None:
     for field in ("volumeName", "volumeNamespace"):
         if getattr(source, field):
-            faults.each_invalid(f"{path}.{field}", getattr(source, field), names.dns_label(getattr(source, field)))
+            errors.each_invalid(f"{path}.{field}", getattr(source, field), names.dns_label(getattr(source, field)))
 
 
-def validate_driver(name: str, path: str, faults: Faults) -> None:
+def validate_driver(name: str, path: str, errors: Faults) -> None:
     """Check the name of a CSI driver."""
     if not name:
-        faults.required(path)
+        errors.required(path)
     if len(name) > DRIVER_MAX:
-        faults.too_long(path, DRIVER_MAX)
-    faults.each_invalid(path, name, names.dns_subdomain(name.lower()))
+        errors.too_long(path, DRIVER_MAX)
+    errors.each_invalid(path, name, names.dns_subdomain(name.lower()))
 
 
-def check_csi_volume(source: core.CSIPersistentVolumeSource, path: str, faults: Faults) -> None:
+def check_csi_volume(source: core.CSIPersistentVolumeSource, path: str, errors: Faults) -> None:
     """Check a persistent volume of a CSI driver, and the secrets that it names."""
-    validate_driver(source.driver, f"{path}.driver", faults)
+    validate_driver(source.driver, f"{path}.driver", errors)
     if not source.volumeHandle:
-        faults.required(f"{path}.volumeHandle")
+        errors.required(f"{path}.volumeHandle")
     for field in ("controllerPublish", "controllerExpand", "nodePublish", "nodeExpand"):
         if source.HasField(f"{field}SecretRef"):
             ref = getattr(source, f"{field}SecretRef")
             for part, rule in (("name", names.dns_subdomain), ("namespace", names.dns_label)):
                 at, value = f"{path}.{field}SecretRef.{part}", getattr(ref, part)
                 if not value:
-                    faults.required(at)
+                    errors.required(at)
                 else:
-                    faults.each_invalid(at, value, rule(value))
+                    errors.each_invalid(at, value, rule(value))
 
 
 CHECKS: dict[str, Check] = {

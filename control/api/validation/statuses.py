@@ -26,175 +26,175 @@ EXPANSIONS = (
 # -- workloads ---------------------------------------------------------------------------------------------------
 
 
-def validate_deployment_status(new: apps.Deployment, old: apps.Deployment, faults: Faults) -> None:
+def validate_deployment_status(new: apps.Deployment, old: apps.Deployment, errors: Faults) -> None:
     """Check the pod counts, and that the collision count does not decrease."""
     subsets = ("updatedReplicas", "readyReplicas", "availableReplicas")
     others = ("unavailableReplicas", "terminatingReplicas", "collisionCount")
-    _validate_counts(new.status, ("observedGeneration", "replicas", *subsets, *others), faults)
-    _validate_subsets(new.status, subsets, faults)
-    _validate_collisions(new, old, faults)
+    _validate_counts(new.status, ("observedGeneration", "replicas", *subsets, *others), errors)
+    _validate_subsets(new.status, subsets, errors)
+    _validate_collisions(new, old, errors)
 
 
-def validate_replicas_status(new: Any, old: Any, faults: Faults) -> None:
+def validate_replicas_status(new: Any, old: Any, errors: Faults) -> None:
     """Check the counts of pods of a ReplicaSet or ReplicationController."""
     subsets, others = ("fullyLabeledReplicas", "readyReplicas", "availableReplicas"), ["observedGeneration"]
     if isinstance(new, apps.ReplicaSet):
         others.append("terminatingReplicas")
-    _validate_counts(new.status, ("replicas", *subsets, *others), faults)
-    _validate_subsets(new.status, subsets, faults)
+    _validate_counts(new.status, ("replicas", *subsets, *others), errors)
+    _validate_subsets(new.status, subsets, errors)
 
 
-def validate_stateful_set_status(new: apps.StatefulSet, old: apps.StatefulSet, faults: Faults) -> None:
+def validate_stateful_set_status(new: apps.StatefulSet, old: apps.StatefulSet, errors: Faults) -> None:
     """Check the pod counts, and that the collision count does not decrease."""
     subsets = ("readyReplicas", "currentReplicas", "updatedReplicas", "availableReplicas")
-    _validate_counts(new.status, ("replicas", *subsets, "observedGeneration", "collisionCount"), faults)
-    _validate_subsets(new.status, subsets, faults, "status.readyReplicas")
-    _validate_collisions(new, old, faults)
+    _validate_counts(new.status, ("replicas", *subsets, "observedGeneration", "collisionCount"), errors)
+    _validate_subsets(new.status, subsets, errors, "status.readyReplicas")
+    _validate_collisions(new, old, errors)
 
 
-def validate_daemon_set_status(new: apps.DaemonSet, old: apps.DaemonSet, faults: Faults) -> None:
+def validate_daemon_set_status(new: apps.DaemonSet, old: apps.DaemonSet, errors: Faults) -> None:
     """Check the node counts, and that the collision count does not decrease."""
     scheduled = ("currentNumberScheduled", "numberMisscheduled", "desiredNumberScheduled", "numberReady")
     states = ("updatedNumberScheduled", "numberAvailable", "numberUnavailable", "collisionCount")
-    _validate_counts(new.status, (*scheduled, "observedGeneration", *states), faults)
-    _validate_collisions(new, old, faults)
+    _validate_counts(new.status, (*scheduled, "observedGeneration", *states), errors)
+    _validate_collisions(new, old, errors)
 
 
 def validate_autoscaler_status(
-    new: autoscaling.HorizontalPodAutoscaler, old: autoscaling.HorizontalPodAutoscaler, faults: Faults
+    new: autoscaling.HorizontalPodAutoscaler, old: autoscaling.HorizontalPodAutoscaler, errors: Faults
 ) -> None:
     """Check the counts of pods."""
-    _validate_counts(new.status, ("currentReplicas", "desiredReplicas"), faults)
+    _validate_counts(new.status, ("currentReplicas", "desiredReplicas"), errors)
 
 
-def validate_budget_status(new: policy.PodDisruptionBudget, old: policy.PodDisruptionBudget, faults: Faults) -> None:
+def validate_budget_status(new: policy.PodDisruptionBudget, old: policy.PodDisruptionBudget, errors: Faults) -> None:
     """Check the conditions and the counts of pods."""
-    validate_conditions(new.status.conditions, faults)
-    _validate_counts(new.status, ("disruptionsAllowed", "currentHealthy", "desiredHealthy", "expectedPods"), faults)
+    validate_conditions(new.status.conditions, errors)
+    _validate_counts(new.status, ("disruptionsAllowed", "currentHealthy", "desiredHealthy", "expectedPods"), errors)
 
 
-def _validate_counts(status: Any, fields: Iterable[str], faults: Faults) -> None:
+def _validate_counts(status: Any, fields: Iterable[str], errors: Faults) -> None:
     for name in fields:
-        faults.at_least(f"status.{name}", getattr(status, name), 0)
+        errors.at_least(f"status.{name}", getattr(status, name), 0)
 
 
-def _validate_subsets(status: Any, fields: Iterable[str], faults: Faults, ready: str = "readyReplicas") -> None:
+def _validate_subsets(status: Any, fields: Iterable[str], errors: Faults, ready: str = "readyReplicas") -> None:
     """No field may exceed ``replicas``, and available replicas must be ready. ``ready`` is the name in the error."""
     for name in fields:
         count = getattr(status, name)
         if count > status.replicas:
-            faults.invalid(f"status.{name}", count, REPLICAS)
+            errors.invalid(f"status.{name}", count, REPLICAS)
     if status.availableReplicas > status.readyReplicas:
-        faults.invalid("status.availableReplicas", status.availableReplicas, f"cannot be greater than {ready}")
+        errors.invalid("status.availableReplicas", status.availableReplicas, f"cannot be greater than {ready}")
 
 
-def _validate_collisions(new: Any, old: Any, faults: Faults) -> None:
+def _validate_collisions(new: Any, old: Any, errors: Faults) -> None:
     if old.status.HasField("collisionCount") and new.status.collisionCount < old.status.collisionCount:
-        faults.invalid("status.collisionCount", new.status.collisionCount, "cannot be decremented")
+        errors.invalid("status.collisionCount", new.status.collisionCount, "cannot be decremented")
 
 
 # -- amounts -----------------------------------------------------------------------------------------------------
 
 
-def validate_quota_status(new: core.ResourceQuota, old: core.ResourceQuota, faults: Faults) -> None:
+def validate_quota_status(new: core.ResourceQuota, old: core.ResourceQuota, errors: Faults) -> None:
     """Check names and amounts of the resources."""
     for field in ("hard", "used"):
         for name, amount in sorted(getattr(new.status, field).items()):
             path = f"status.{field}[{name}]"
-            validate_resource(name, path, "for quota", faults)
-            validate_amount(name, amount, path, faults)
+            validate_resource(name, path, "for quota", errors)
+            validate_amount(name, amount, path, errors)
 
 
-def validate_claim_status(new: core.PersistentVolumeClaim, old: core.PersistentVolumeClaim, faults: Faults) -> None:
+def validate_claim_status(new: core.PersistentVolumeClaim, old: core.PersistentVolumeClaim, errors: Faults) -> None:
     """Check the capacity, and the state of an expansion."""
     status = new.status
     for name, amount in sorted(status.capacity.items()):
-        _validate_capacity(amount, f"status.capacity[{name}]", faults)
+        _validate_capacity(amount, f"status.capacity[{name}]", errors)
     for name, state in sorted(status.allocatedResourceStatuses.items()):
         path = "status.allocatedResourceStatuses"
-        _validate_claim_resource(name, path, faults)
+        _validate_claim_resource(name, path, errors)
         if state not in EXPANSIONS:
-            faults.not_supported(path, name, EXPANSIONS)
+            errors.not_supported(path, name, EXPANSIONS)
     for name, amount in sorted(status.allocatedResources.items()):
-        if _validate_claim_resource(name, "status.allocatedResources", faults):
-            _validate_capacity(amount, f"status.allocatedResources[{name}]", faults)
+        if _validate_claim_resource(name, "status.allocatedResources", errors):
+            _validate_capacity(amount, f"status.allocatedResources[{name}]", errors)
 
 
-def _validate_claim_resource(name: str, path: str, faults: Faults) -> bool:
+def _validate_claim_resource(name: str, path: str, errors: Faults) -> bool:
     """Check a resource name in a claim's status: ``storage``, or a name with a third-party domain."""
     problems = names.qualified(name)
-    faults.each_invalid(path, name, problems)
+    errors.each_invalid(path, name, problems)
     is_unknown = not problems and is_native(name) and name != "storage"
     if is_unknown:
-        faults.not_supported(path, name, ("storage",))
+        errors.not_supported(path, name, ("storage",))
     return not problems and not is_unknown
 
 
-def _validate_capacity(amount: Any, path: str, faults: Faults) -> None:
-    value = value_of(amount, path, faults)
+def _validate_capacity(amount: Any, path: str, errors: Faults) -> None:
+    value = value_of(amount, path, errors)
     if value < 0:
-        faults.invalid(path, -int(-value), "must be a valid resource quantity")
+        errors.invalid(path, -int(-value), "must be a valid resource quantity")
 
 
 # -- addresses ---------------------------------------------------------------------------------------------------
 
 
-def validate_service_status(new: core.Service, old: core.Service, faults: Faults) -> None:
+def validate_service_status(new: core.Service, old: core.Service, errors: Faults) -> None:
     """Only services of type LoadBalancer can have load balancer addresses."""
     entries = new.status.loadBalancer.ingress
     if new.spec.type != "LoadBalancer" and entries:
         message = "may only be used when `spec.type` is 'LoadBalancer'"
-        faults.forbidden("status.loadBalancer.ingress", message)
+        errors.forbidden("status.loadBalancer.ingress", message)
         return
     before = [old_entry.ip for old_entry in old.status.loadBalancer.ingress]
     for index, entry in enumerate(entries):
         path = f"status.loadBalancer.ingress[{index}]"
-        _validate_ip(entry, before, path, faults)
+        _validate_ip(entry, before, path, errors)
         if entry.HasField("ipMode") and not entry.ip:
-            faults.forbidden(f"{path}.ipMode", "may not be specified when `ip` is not set")
+            errors.forbidden(f"{path}.ipMode", "may not be specified when `ip` is not set")
         elif entry.HasField("ipMode") and entry.ipMode not in ("Proxy", "VIP"):
-            faults.not_supported(f"{path}.ipMode", entry.ipMode, ("Proxy", "VIP"))
-        _validate_host(entry, path, faults)
+            errors.not_supported(f"{path}.ipMode", entry.ipMode, ("Proxy", "VIP"))
+        _validate_host(entry, path, errors)
 
 
-def validate_ingress_status(new: Ingress, old: Ingress, faults: Faults) -> None:
+def validate_ingress_status(new: Ingress, old: Ingress, errors: Faults) -> None:
     """Check the addresses."""
     before = [old_entry.ip for old_entry in old.status.loadBalancer.ingress]
     for index, entry in enumerate(new.status.loadBalancer.ingress):
         path = f"status.loadBalancer.ingress[{index}]"
-        _validate_ip(entry, before, path, faults)
-        _validate_host(entry, path, faults)
+        _validate_ip(entry, before, path, errors)
+        _validate_host(entry, path, errors)
 
 
-def _validate_ip(entry: Any, before: Sequence[str], path: str, faults: Faults) -> None:
+def _validate_ip(entry: Any, before: Sequence[str], path: str, errors: Faults) -> None:
     if entry.ip and entry.ip not in before:
-        faults.each_invalid(f"{path}.ip", entry.ip, names.ip(entry.ip))
+        errors.each_invalid(f"{path}.ip", entry.ip, names.ip(entry.ip))
 
 
-def _validate_host(entry: Any, path: str, faults: Faults) -> None:
+def _validate_host(entry: Any, path: str, errors: Faults) -> None:
     if entry.hostname:
-        faults.each_invalid(f"{path}.hostname", entry.hostname, names.dns_subdomain(entry.hostname))
+        errors.each_invalid(f"{path}.hostname", entry.hostname, names.dns_subdomain(entry.hostname))
         if names.address_of(entry.hostname) is not None:
-            faults.invalid(f"{path}.hostname", entry.hostname, "must be a DNS name, not an IP address")
+            errors.invalid(f"{path}.hostname", entry.hostname, "must be a DNS name, not an IP address")
 
 
 # -- others ------------------------------------------------------------------------------------------------------
 
 
-def validate_namespace_status(new: core.Namespace, old: core.Namespace, faults: Faults) -> None:
+def validate_namespace_status(new: core.Namespace, old: core.Namespace, errors: Faults) -> None:
     """The phase must reflect whether the namespace is being deleted."""
     is_deleting = new.metadata.HasField("deletionTimestamp")
     expected = "Terminating" if is_deleting else "Active"
     if new.status.phase != expected:
         message = f"may only be '{expected}' if `deletionTimestamp` is {'not ' * is_deleting}empty"
-        faults.invalid("status.Phase", new.status.phase, message)
+        errors.invalid("status.Phase", new.status.phase, message)
 
 
-def validate_policy_status(new: Any, old: Any, faults: Faults) -> None:
+def validate_policy_status(new: Any, old: Any, errors: Faults) -> None:
     """Check the conditions, and the warnings about the expressions."""
     for index, warning in enumerate(new.status.typeChecking.expressionWarnings):
         path = f"status.typeChecking.expressionWarnings[{index}]"
         for name in ("warning", "fieldRef"):
             if not getattr(warning, name):
-                faults.required(f"{path}.{name}")
-    validate_conditions(new.status.conditions, faults)
+                errors.required(f"{path}.{name}")
+    validate_conditions(new.status.conditions, errors)

@@ -49,7 +49,7 @@ PULL_POLICIES = ("Always", "IfNotPresent", "Never")
 
 
 def validate_volumes(
-    volumes: Sequence[core.Volume], path: str, faults: Faults, pod_name: str = ""
+    volumes: Sequence[core.Volume], path: str, errors: Faults, pod_name: str = ""
 ) -> dict[str, core.VolumeSource]:
     """Each volume must have a unique name and exactly one source. Returns the valid volumes.
 
@@ -58,169 +58,169 @@ def validate_volumes(
     valid: dict[str, core.VolumeSource] = {}
     created = {f"{pod_name}-{volume.name}" for volume in volumes if volume.volumeSource.HasField("ephemeral")}
     for index, volume in enumerate(volumes):
-        at, before = f"{path}[{index}]", len(faults.causes)
+        at, before = f"{path}[{index}]", len(errors.causes)
         source = volume.volumeSource
-        validate_sources(source, ORDER, at, faults, CHECKS)
+        validate_sources(source, ORDER, at, errors, CHECKS)
         if source.HasField("ephemeral") and pod_name and volume.name:
             claim = f"{pod_name}-{volume.name}"
             messages = [f'PVC name "{claim}": {problem}' for problem in names.dns_subdomain(claim)]
-            faults.each_invalid(f"{at}.name", volume.name, messages)
-        faults.unique_name(f"{at}.name", volume.name, names.dns_label, {*valid})
-        if len(faults.causes) == before:
+            errors.each_invalid(f"{at}.name", volume.name, messages)
+        errors.unique_name(f"{at}.name", volume.name, names.dns_label, {*valid})
+        if len(errors.causes) == before:
             valid[volume.name] = source
         if pod_name and source.persistentVolumeClaim.claimName in created:
             messages = ["must not reference a PVC that gets created for an ephemeral volume"]
-            faults.each_invalid(
+            errors.each_invalid(
                 f"{at}.persistentVolumeClaim.claimName", source.persistentVolumeClaim.claimName, messages
             )
     return valid
 
 
-def _check_empty_dir(source: core.EmptyDirVolumeSource, path: str, faults: Faults) -> None:
+def _check_empty_dir(source: core.EmptyDirVolumeSource, path: str, errors: Faults) -> None:
     if source.sizeLimit.string.startswith("-"):
-        faults.forbidden(f"{path}.sizeLimit", "SizeLimit field must be a valid resource quantity")
+        errors.forbidden(f"{path}.sizeLimit", "SizeLimit field must be a valid resource quantity")
 
 
-def _check_secret(source: core.SecretVolumeSource, path: str, faults: Faults) -> None:
+def _check_secret(source: core.SecretVolumeSource, path: str, errors: Faults) -> None:
     if not source.secretName:
-        faults.required(f"{path}.secretName")
-    _validate_mode(source, "defaultMode", path, faults)
-    _validate_items(source.items, path, faults)
+        errors.required(f"{path}.secretName")
+    _validate_mode(source, "defaultMode", path, errors)
+    _validate_items(source.items, path, errors)
 
 
-def _check_config_map(source: core.ConfigMapVolumeSource, path: str, faults: Faults) -> None:
+def _check_config_map(source: core.ConfigMapVolumeSource, path: str, errors: Faults) -> None:
     if not source.localObjectReference.name:
-        faults.required(f"{path}.name")
-    _validate_mode(source, "defaultMode", path, faults)
-    _validate_items(source.items, path, faults)
+        errors.required(f"{path}.name")
+    _validate_mode(source, "defaultMode", path, errors)
+    _validate_items(source.items, path, errors)
 
 
-def _check_downward(source: core.DownwardAPIVolumeSource, path: str, faults: Faults) -> None:
-    _validate_mode(source, "defaultMode", path, faults)
+def _check_downward(source: core.DownwardAPIVolumeSource, path: str, errors: Faults) -> None:
+    _validate_mode(source, "defaultMode", path, errors)
     for file in source.items:
-        _validate_downward(file, path, faults)
+        _validate_downward(file, path, errors)
 
 
-def _check_driver(source: core.CSIVolumeSource, path: str, faults: Faults) -> None:
-    validate_driver(source.driver, f"{path}.driver", faults)
+def _check_driver(source: core.CSIVolumeSource, path: str, errors: Faults) -> None:
+    validate_driver(source.driver, f"{path}.driver", errors)
     if source.HasField("nodePublishSecretRef"):
         name = source.nodePublishSecretRef.name
         if not name:
-            faults.required(f"{path}.nodePublishSecretRef.name")
+            errors.required(f"{path}.nodePublishSecretRef.name")
         else:
-            faults.each_invalid(f"{path}.name", name, names.dns_subdomain(name))
+            errors.each_invalid(f"{path}.name", name, names.dns_subdomain(name))
 
 
-def _check_ephemeral(source: core.EphemeralVolumeSource, path: str, faults: Faults) -> None:
+def _check_ephemeral(source: core.EphemeralVolumeSource, path: str, errors: Faults) -> None:
     if not source.HasField("volumeClaimTemplate"):
-        faults.required(f"{path}.volumeClaimTemplate")
+        errors.required(f"{path}.volumeClaimTemplate")
     else:
-        validate_claim_template(source.volumeClaimTemplate, f"{path}.volumeClaimTemplate", faults)
+        validate_claim_template(source.volumeClaimTemplate, f"{path}.volumeClaimTemplate", errors)
 
 
-def _check_image(source: core.ImageVolumeSource, path: str, faults: Faults) -> None:
+def _check_image(source: core.ImageVolumeSource, path: str, errors: Faults) -> None:
     if not source.reference:
-        faults.required(f"{path}.reference")
-    faults.one_of(f"{path}.pullPolicy", source.pullPolicy, PULL_POLICIES)
+        errors.required(f"{path}.reference")
+    errors.one_of(f"{path}.pullPolicy", source.pullPolicy, PULL_POLICIES)
 
 
 # -- files -------------------------------------------------------------------------------------------------------
 
 
-def _validate_items(items: Sequence[core.KeyToPath], path: str, faults: Faults) -> None:
+def _validate_items(items: Sequence[core.KeyToPath], path: str, errors: Faults) -> None:
     for index, item in enumerate(items):
         at = f"{path}.items[{index}]"
         if not item.key:
-            faults.required(f"{at}.key")
-        _validate_path(item.path, at, faults)
-        _validate_mode(item, "mode", at, faults)
+            errors.required(f"{at}.key")
+        _validate_path(item.path, at, errors)
+        _validate_mode(item, "mode", at, errors)
 
 
-def _validate_path(text: str, path: str, faults: Faults) -> None:
+def _validate_path(text: str, path: str, errors: Faults) -> None:
     if not text:
-        faults.required(f"{path}.path")
-    faults.each_invalid(f"{path}.path", text, names.file_path(text))
+        errors.required(f"{path}.path")
+    errors.each_invalid(f"{path}.path", text, names.file_path(text))
 
 
-def _validate_mode(source: Any, name: str, path: str, faults: Faults) -> None:
+def _validate_mode(source: Any, name: str, path: str, errors: Faults) -> None:
     if source.HasField(name) and not 0 <= getattr(source, name) <= MODE_MAX:
         message = "must be a number between 0 and 0777 (octal), both inclusive"
-        faults.invalid(f"{path}.{name}", getattr(source, name), message)
+        errors.invalid(f"{path}.{name}", getattr(source, name), message)
 
 
-def _validate_downward(file: core.DownwardAPIVolumeFile, path: str, faults: Faults) -> None:
-    _validate_path(file.path, path, faults)
+def _validate_downward(file: core.DownwardAPIVolumeFile, path: str, errors: Faults) -> None:
+    _validate_path(file.path, path, errors)
     if file.HasField("fieldRef"):
-        validate_field_ref(file.fieldRef, f"{path}.fieldRef", IN_VOLUMES, faults)
+        validate_field_ref(file.fieldRef, f"{path}.fieldRef", IN_VOLUMES, errors)
         if file.HasField("resourceFieldRef"):
-            faults.invalid(path, "resource", "fieldRef and resourceFieldRef can not be specified simultaneously")
+            errors.invalid(path, "resource", "fieldRef and resourceFieldRef can not be specified simultaneously")
     elif file.HasField("resourceFieldRef"):
-        validate_resource_ref(file.resourceFieldRef, f"{path}.resourceFieldRef", faults, needs_container=True)
+        validate_resource_ref(file.resourceFieldRef, f"{path}.resourceFieldRef", errors, needs_container=True)
     else:
-        faults.required(path, "one of fieldRef and resourceFieldRef is required")
-    _validate_mode(file, "mode", path, faults)
+        errors.required(path, "one of fieldRef and resourceFieldRef is required")
+    _validate_mode(file, "mode", path, errors)
 
 
 # -- projected volumes -------------------------------------------------------------------------------------------
 
 
-def _check_projected(source: core.ProjectedVolumeSource, path: str, faults: Faults) -> None:
-    _validate_mode(source, "defaultMode", path, faults)
+def _check_projected(source: core.ProjectedVolumeSource, path: str, errors: Faults) -> None:
+    _validate_mode(source, "defaultMode", path, errors)
     paths: set[str] = set()
     for index, projection in enumerate(source.sources):
-        _validate_projection(projection, f"{path}.sources[{index}]", path, paths, faults)
+        _validate_projection(projection, f"{path}.sources[{index}]", path, paths, errors)
 
 
 def _validate_projection(
-    projection: core.VolumeProjection, path: str, volume: str, paths: set[str], faults: Faults
+    projection: core.VolumeProjection, path: str, volume: str, paths: set[str], errors: Faults
 ) -> None:
     """Check one source of the projected volume at the path ``volume``. ``paths`` holds its file paths so far."""
     for name in ("secret", "configMap"):
         if projection.HasField(name):
             source = getattr(projection, name)
             if not source.localObjectReference.name:
-                faults.required(f"{path}.{name}.name")
-            _validate_items(source.items, f"{path}.{name}", faults)
+                errors.required(f"{path}.{name}.name")
+            _validate_items(source.items, f"{path}.{name}", errors)
             for item in source.items:
-                _check_unique_path(item.path, source.localObjectReference.name, volume, paths, faults)
+                _check_unique_path(item.path, source.localObjectReference.name, volume, paths, errors)
     for file in projection.downwardAPI.items:
-        _validate_downward(file, f"{path}.downwardAPI", faults)
-        _check_unique_path(file.path, file.path, volume, paths, faults)
+        _validate_downward(file, f"{path}.downwardAPI", errors)
+        _check_unique_path(file.path, file.path, volume, paths, errors)
     if projection.HasField("serviceAccountToken"):
-        _validate_token(projection.serviceAccountToken, path, volume, faults)
+        _validate_token(projection.serviceAccountToken, path, volume, errors)
     if projection.HasField("clusterTrustBundle"):
-        _validate_bundle(projection.clusterTrustBundle, f"{path}.clusterTrustBundle", faults)
+        _validate_bundle(projection.clusterTrustBundle, f"{path}.clusterTrustBundle", errors)
     if len(projection.ListFields()) > 1:
-        faults.forbidden(path, "may not specify more than 1 volume type per source")
+        errors.forbidden(path, "may not specify more than 1 volume type per source")
 
 
-def _check_unique_path(path: str, value: str, volume: str, paths: set[str], faults: Faults) -> None:
+def _check_unique_path(path: str, value: str, volume: str, paths: set[str], errors: Faults) -> None:
     """Record the path of a file, and report it if it is a duplicate."""
     if path and path in paths:
-        faults.invalid(volume, value, "conflicting duplicate paths")
+        errors.invalid(volume, value, "conflicting duplicate paths")
     paths.add(path)
 
 
-def _validate_token(token: core.ServiceAccountTokenProjection, path: str, volume: str, faults: Faults) -> None:
+def _validate_token(token: core.ServiceAccountTokenProjection, path: str, volume: str, errors: Faults) -> None:
     at = f"{path}.serviceAccountToken.expirationSeconds"
     if token.expirationSeconds < TOKEN_S_MIN:
-        faults.invalid(at, token.expirationSeconds, "may not specify a duration less than 10 minutes")
+        errors.invalid(at, token.expirationSeconds, "may not specify a duration less than 10 minutes")
     if token.expirationSeconds > TOKEN_S_MAX:
-        faults.invalid(at, token.expirationSeconds, "may not specify a duration larger than 2^32 seconds")
+        errors.invalid(at, token.expirationSeconds, "may not specify a duration larger than 2^32 seconds")
     if not token.path:
-        faults.required(f"{volume}.path")
+        errors.required(f"{volume}.path")
     else:
-        faults.each_invalid(f"{volume}.path", token.path, names.file_path(token.path))
+        errors.each_invalid(f"{volume}.path", token.path, names.file_path(token.path))
 
 
-def _validate_bundle(bundle: core.ClusterTrustBundleProjection, path: str, faults: Faults) -> None:
+def _validate_bundle(bundle: core.ClusterTrustBundleProjection, path: str, errors: Faults) -> None:
     if bundle.HasField("name") == bundle.HasField("signerName"):
         if bundle.HasField("name"):
-            faults.invalid(path, None, "only one of name and signerName may be used")
+            errors.invalid(path, None, "only one of name and signerName may be used")
         else:
-            faults.required(path, "either name or signerName must be specified")
-    validate_selector(bundle.labelSelector, f"{path}.labelSelector", faults)
-    _validate_path(bundle.path, path, faults)
+            errors.required(path, "either name or signerName must be specified")
+    validate_selector(bundle.labelSelector, f"{path}.labelSelector", errors)
+    _validate_path(bundle.path, path, errors)
 
 
 CHECKS: dict[str, Check] = {

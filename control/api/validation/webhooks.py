@@ -22,101 +22,101 @@ TIMEOUT_S_MAX = 30
 CONDITIONS_MAX = 64
 
 
-def validate_validating_webhooks(configuration: ValidatingWebhookConfiguration, faults: Faults) -> None:
+def validate_validating_webhooks(configuration: ValidatingWebhookConfiguration, errors: Faults) -> None:
     """Check every webhook."""
-    _validate_webhooks(configuration.Webhooks, faults)
+    _validate_webhooks(configuration.Webhooks, errors)
 
 
-def validate_mutating_webhooks(configuration: MutatingWebhookConfiguration, faults: Faults) -> None:
+def validate_mutating_webhooks(configuration: MutatingWebhookConfiguration, errors: Faults) -> None:
     """Check every webhook, including its reinvocation policy."""
-    _validate_webhooks(configuration.Webhooks, faults)
+    _validate_webhooks(configuration.Webhooks, errors)
 
 
-def _validate_webhooks(hooks: Iterable[Any], faults: Faults) -> None:
+def _validate_webhooks(hooks: Iterable[Any], errors: Faults) -> None:
     seen: set[str] = set()
     for index, hook in enumerate(hooks):
         path = f"webhooks[{index}]"
-        _validate_name(hook.name, f"{path}.name", faults)
-        validate_rules(hook.rules, f"{path}.rules", faults)
-        faults.one_of(f"{path}.failurePolicy", hook.failurePolicy, ("Fail", "Ignore"))
-        faults.one_of(f"{path}.matchPolicy", hook.matchPolicy, ("Equivalent", "Exact"))
+        _validate_name(hook.name, f"{path}.name", errors)
+        validate_rules(hook.rules, f"{path}.rules", errors)
+        errors.one_of(f"{path}.failurePolicy", hook.failurePolicy, ("Fail", "Ignore"))
+        errors.one_of(f"{path}.matchPolicy", hook.matchPolicy, ("Equivalent", "Exact"))
         if not hook.HasField("sideEffects"):
-            faults.required(f"{path}.sideEffects", "must specify one of None, NoneOnDryRun")
+            errors.required(f"{path}.sideEffects", "must specify one of None, NoneOnDryRun")
         elif hook.sideEffects not in ("None", "NoneOnDryRun"):
-            faults.not_supported(f"{path}.sideEffects", hook.sideEffects, ("None", "NoneOnDryRun"))
+            errors.not_supported(f"{path}.sideEffects", hook.sideEffects, ("None", "NoneOnDryRun"))
         if not 1 <= hook.timeoutSeconds <= TIMEOUT_S_MAX:
             detail = f"the timeout value must be between 1 and {TIMEOUT_S_MAX} seconds"
-            faults.invalid(f"{path}.timeoutSeconds", hook.timeoutSeconds, detail)
+            errors.invalid(f"{path}.timeoutSeconds", hook.timeoutSeconds, detail)
         for name in ("namespaceSelector", "objectSelector"):
-            validate_selector(getattr(hook, name), f"{path}.{name}", faults)
+            validate_selector(getattr(hook, name), f"{path}.{name}", errors)
         if isinstance(hook, MutatingWebhook):
-            faults.one_of(f"{path}.reinvocationPolicy", hook.reinvocationPolicy, ("IfNeeded", "Never"))
-        validate_client(hook.clientConfig, f"{path}.clientConfig", faults)
-        validate_conditions(hook.matchConditions, f"{path}.matchConditions", faults)
-        _validate_reviews(hook.admissionReviewVersions, f"{path}.admissionReviewVersions", faults)
+            errors.one_of(f"{path}.reinvocationPolicy", hook.reinvocationPolicy, ("IfNeeded", "Never"))
+        validate_client(hook.clientConfig, f"{path}.clientConfig", errors)
+        validate_conditions(hook.matchConditions, f"{path}.matchConditions", errors)
+        _validate_reviews(hook.admissionReviewVersions, f"{path}.admissionReviewVersions", errors)
         if hook.name and hook.name in seen:
-            faults.duplicate(f"{path}.name", hook.name)
+            errors.duplicate(f"{path}.name", hook.name)
         seen.add(hook.name)
 
 
-def _validate_name(name: str, path: str, faults: Faults) -> None:
+def _validate_name(name: str, path: str, errors: Faults) -> None:
     if not name:
-        faults.required(path)
+        errors.required(path)
     elif problems := [*names.dns_subdomain(name)]:
-        faults.invalid(path, name, ",".join(problems))
+        errors.invalid(path, name, ",".join(problems))
     elif name.count(".") < 2:
-        faults.invalid(path, name, "should be a domain with at least three segments separated by dots")
+        errors.invalid(path, name, "should be a domain with at least three segments separated by dots")
 
 
-def _validate_reviews(versions: Sequence[str], path: str, faults: Faults) -> None:
+def _validate_reviews(versions: Sequence[str], path: str, errors: Faults) -> None:
     if not versions:
-        faults.required(path, f"must specify one of {', '.join(REVIEWS)}")
+        errors.required(path, f"must specify one of {', '.join(REVIEWS)}")
         return
     for index, version in enumerate(versions):
         is_duplicate = version in versions[:index]
-        faults.each_invalid(
+        errors.each_invalid(
             f"{path}[{index}]", version, ["duplicate version"] if is_duplicate else names.dns_1035(version)
         )
     if not {*versions} & {*REVIEWS}:
-        faults.invalid(path, [*versions], f"must include at least one of {', '.join(REVIEWS)}")
+        errors.invalid(path, [*versions], f"must include at least one of {', '.join(REVIEWS)}")
 
 
-def validate_client(client: Any, path: str, faults: Faults) -> None:
+def validate_client(client: Any, path: str, errors: Faults) -> None:
     """Check how a webhook is reached: a WebhookClientConfig of any group."""
     if client.HasField("url") == client.HasField("service"):
-        faults.required(path, "exactly one of url or service is required")
+        errors.required(path, "exactly one of url or service is required")
     elif client.HasField("url"):
-        _validate_url(client.url, f"{path}.url", faults)
+        _validate_url(client.url, f"{path}.url", errors)
     else:
         for name in ("name", "namespace"):
             if not getattr(client.service, name):
-                faults.required(f"{path}.service.{name}")
+                errors.required(f"{path}.service.{name}")
         port = client.service.port
         if not 1 <= port <= 65535:
             message = "port is not valid: must be between 1 and 65535, inclusive"
-            faults.invalid(f"{path}.service.port", port, message)
-        faults.each_invalid(f"{path}.service.path", client.service.path, _path_errors(client.service.path))
+            errors.invalid(f"{path}.service.port", port, message)
+        errors.each_invalid(f"{path}.service.path", client.service.path, _path_errors(client.service.path))
 
 
-def _validate_url(url: str, path: str, faults: Faults) -> None:
+def _validate_url(url: str, path: str, errors: Faults) -> None:
     form = "; desired format: https://host[/path]"
     try:
         parts = urlsplit(url)
     except ValueError as err:
-        faults.required(path, f"url must be a valid URL: {err}{form}")
+        errors.required(path, f"url must be a valid URL: {err}{form}")
         return
     if parts.scheme != "https":
-        faults.invalid(path, parts.scheme, f"'https' is the only allowed URL scheme{form}")
+        errors.invalid(path, parts.scheme, f"'https' is the only allowed URL scheme{form}")
     user, _, host = parts.netloc.rpartition("@")
     if not host:
-        faults.invalid(path, host, f"host must be specified{form}")
+        errors.invalid(path, host, f"host must be specified{form}")
     for value, message in (
         (user, "user information is not permitted in the URL"),
         (parts.fragment, "fragments are not permitted in the URL"),
         (parts.query, "query parameters are not permitted in the URL"),
     ):
         if value:
-            faults.invalid(path, value, message)
+            errors.invalid(path, value, message)
 
 
 def _path_errors(path: str) -> Iterator[str]:
@@ -131,56 +131,56 @@ def _path_errors(path: str) -> Iterator[str]:
             yield from (f"segment[{index}]: {problem}" for problem in names.dns_subdomain(step))
 
 
-def validate_rules(rules: Iterable[RuleWithOperations], path: str, faults: Faults) -> None:
+def validate_rules(rules: Iterable[RuleWithOperations], path: str, errors: Faults) -> None:
     """Check the rules that select the requests for a webhook or policy."""
     for index, entry in enumerate(rules):
         at, rule = f"{path}[{index}]", entry.rule
-        _validate_wildcard_list(entry.operations, f"{at}.operations", "operations", faults)
+        _validate_wildcard_list(entry.operations, f"{at}.operations", "operations", errors)
         for number, operation in enumerate(entry.operations):
             if operation not in OPERATIONS:
-                faults.not_supported(f"{at}.operations[{number}]", operation, OPERATIONS)
-        _validate_wildcard_list(rule.apiGroups, f"{at}.apiGroups", "API groups", faults)
-        _validate_wildcard_list(rule.apiVersions, f"{at}.apiVersions", "API versions", faults)
+                errors.not_supported(f"{at}.operations[{number}]", operation, OPERATIONS)
+        _validate_wildcard_list(rule.apiGroups, f"{at}.apiGroups", "API groups", errors)
+        _validate_wildcard_list(rule.apiVersions, f"{at}.apiVersions", "API versions", errors)
         for name in ("apiVersions", "resources"):
             if name == "resources" and not rule.resources:
-                faults.required(f"{at}.resources")
+                errors.required(f"{at}.resources")
             for number, value in enumerate(getattr(rule, name)):
                 if not value:
-                    faults.required(f"{at}.{name}[{number}]")
+                    errors.required(f"{at}.{name}[{number}]")
         if "*/*" in rule.resources and len(rule.resources) > 1:
             message = "if '*/*' is present, must not specify other resources"
-            faults.invalid(f"{at}.resources", [*rule.resources], message)
+            errors.invalid(f"{at}.resources", [*rule.resources], message)
         if "*" in rule.resources and any(value and "/" not in value and value != "*" for value in rule.resources):
             message = "if '*' is present, must not specify other resources without subresources"
-            faults.invalid(f"{at}.resources", [*rule.resources], message)
+            errors.invalid(f"{at}.resources", [*rule.resources], message)
         if rule.HasField("scope") and rule.scope not in SCOPES:
-            faults.not_supported(f"{at}.scope", rule.scope, SCOPES)
+            errors.not_supported(f"{at}.scope", rule.scope, SCOPES)
 
 
-def _validate_wildcard_list(values: Sequence[str], path: str, label: str, faults: Faults) -> None:
+def _validate_wildcard_list(values: Sequence[str], path: str, label: str, errors: Faults) -> None:
     if not values:
-        faults.required(path)
+        errors.required(path)
     elif "*" in values and len(values) > 1:
-        faults.invalid(path, [*values], f"if '*' is present, must not specify other {label}")
+        errors.invalid(path, [*values], f"if '*' is present, must not specify other {label}")
 
 
-def validate_conditions(conditions: Iterable[MatchCondition], path: str, faults: Faults, scope: Any = None) -> None:
+def validate_conditions(conditions: Iterable[MatchCondition], path: str, errors: Faults, scope: Any = None) -> None:
     """Check match conditions: unique names, and expressions that compile. ``scope`` is that of a policy."""
     conditions, seen = [*conditions], set[str]()
     if len(conditions) > CONDITIONS_MAX:
-        faults.too_many(path, len(conditions), CONDITIONS_MAX)
+        errors.too_many(path, len(conditions), CONDITIONS_MAX)
     for index, condition in enumerate(conditions):
         from control.api.cel.declarations import ADMISSION, validate_expression
 
         at, expression = f"{path}[{index}]", condition.expression.strip()
         if not expression:
-            faults.required(f"{at}.expression")
+            errors.required(f"{at}.expression")
         else:
-            validate_expression(expression, "condition", scope or ADMISSION, f"{at}.expression", faults)
+            validate_expression(expression, "condition", scope or ADMISSION, f"{at}.expression", errors)
         if condition.name:
-            faults.each_invalid(f"{at}.name", condition.name, names.qualified(condition.name))
+            errors.each_invalid(f"{at}.name", condition.name, names.qualified(condition.name))
         else:
-            faults.required(f"{at}.name")
+            errors.required(f"{at}.name")
         if condition.name and condition.name in seen:
-            faults.duplicate(f"{at}.name", condition.name)
+            errors.duplicate(f"{at}.name", condition.name)
         seen.add(condition.name)

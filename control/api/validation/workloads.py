@@ -22,129 +22,129 @@ RETENTIONS = ("Retain", "Delete")
 EVICTION_POLICIES = ("AlwaysAllow", "IfHealthyBudget")
 
 
-def validate_pod_template_object(obj: core.PodTemplate, faults: Faults) -> None:
+def validate_pod_template_object(obj: core.PodTemplate, errors: Faults) -> None:
     """Check the template in a PodTemplate object."""
-    validate_template(obj.template, "template", faults)
+    validate_template(obj.template, "template", errors)
 
 
-def validate_replication_controller(rc: core.ReplicationController, faults: Faults) -> None:
+def validate_replication_controller(rc: core.ReplicationController, errors: Faults) -> None:
     """Check the replicas, the selector and the template. The selector must match the template's labels."""
-    faults.at_least("spec.minReadySeconds", rc.spec.minReadySeconds, 0)
+    errors.at_least("spec.minReadySeconds", rc.spec.minReadySeconds, 0)
     if not rc.spec.selector:
-        faults.required("spec.selector")
-    faults.at_least("spec.replicas", rc.spec.replicas, 0)
+        errors.required("spec.selector")
+    errors.at_least("spec.replicas", rc.spec.replicas, 0)
     if not rc.spec.HasField("template"):
-        faults.required(TEMPLATE)
+        errors.required(TEMPLATE)
         return
     if rc.spec.selector:
-        _validate_match(selectors.from_labels(rc.spec.selector), rc.spec.template, faults)
-    _validate_template(rc.spec.template, "ReplicationController", faults)
+        _validate_match(selectors.from_labels(rc.spec.selector), rc.spec.template, errors)
+    _validate_template(rc.spec.template, "ReplicationController", errors)
 
 
-def validate_replica_set(replicas: apps.ReplicaSet, faults: Faults) -> None:
+def validate_replica_set(replicas: apps.ReplicaSet, errors: Faults) -> None:
     """Check the replicas, the selector and the template."""
-    faults.at_least("spec.replicas", replicas.spec.replicas, 0)
-    faults.at_least("spec.minReadySeconds", replicas.spec.minReadySeconds, 0)
-    _validate_selection(replicas.spec, "deployment", "ReplicaSet", faults)
+    errors.at_least("spec.replicas", replicas.spec.replicas, 0)
+    errors.at_least("spec.minReadySeconds", replicas.spec.minReadySeconds, 0)
+    _validate_selection(replicas.spec, "deployment", "ReplicaSet", errors)
 
 
-def validate_deployment(deployment: apps.Deployment, faults: Faults) -> None:
+def validate_deployment(deployment: apps.Deployment, errors: Faults) -> None:
     """Check the replicas, the selector, the template, the rollout strategy and the progress deadline."""
     spec = deployment.spec
-    faults.at_least("spec.replicas", spec.replicas, 0)
-    _validate_selection(spec, "deployment", "ReplicaSet", faults)
-    _validate_strategy(spec.strategy, "spec.strategy", faults)
+    errors.at_least("spec.replicas", spec.replicas, 0)
+    _validate_selection(spec, "deployment", "ReplicaSet", errors)
+    _validate_strategy(spec.strategy, "spec.strategy", errors)
     for name in ("minReadySeconds", "revisionHistoryLimit", "progressDeadlineSeconds"):
-        faults.at_least(f"spec.{name}", getattr(spec, name), 0)
+        errors.at_least(f"spec.{name}", getattr(spec, name), 0)
     if spec.HasField("progressDeadlineSeconds") and spec.progressDeadlineSeconds <= spec.minReadySeconds:
         detail = "must be greater than minReadySeconds"
-        faults.invalid("spec.progressDeadlineSeconds", spec.progressDeadlineSeconds, detail)
+        errors.invalid("spec.progressDeadlineSeconds", spec.progressDeadlineSeconds, detail)
 
 
-def _validate_strategy(strategy: apps.DeploymentStrategy, path: str, faults: Faults) -> None:
+def _validate_strategy(strategy: apps.DeploymentStrategy, path: str, errors: Faults) -> None:
     rolling, at = strategy.rollingUpdate, f"{path}.rollingUpdate"
     if strategy.type == "Recreate":
         if strategy.HasField("rollingUpdate"):
-            faults.forbidden(at, "may not be specified when strategy `type` is 'Recreate'")
+            errors.forbidden(at, "may not be specified when strategy `type` is 'Recreate'")
     elif strategy.type != "RollingUpdate":
-        faults.not_supported(path, go_form(strategy), ("Recreate", "RollingUpdate"))
+        errors.not_supported(path, go_form(strategy), ("Recreate", "RollingUpdate"))
     else:
         for name in ("maxUnavailable", "maxSurge"):
-            _validate_int_or_percent(getattr(rolling, name), f"{at}.{name}", faults)
+            _validate_int_or_percent(getattr(rolling, name), f"{at}.{name}", errors)
         if not _count(rolling.maxUnavailable) and not _count(rolling.maxSurge):
-            faults.invalid(f"{at}.maxUnavailable", rolling.maxUnavailable, "may not be 0 when `maxSurge` is 0")
-        _validate_max_percent(rolling.maxUnavailable, f"{at}.maxUnavailable", faults)
+            errors.invalid(f"{at}.maxUnavailable", rolling.maxUnavailable, "may not be 0 when `maxSurge` is 0")
+        _validate_max_percent(rolling.maxUnavailable, f"{at}.maxUnavailable", errors)
 
 
-def validate_daemon_set(daemons: apps.DaemonSet, faults: Faults) -> None:
+def validate_daemon_set(daemons: apps.DaemonSet, errors: Faults) -> None:
     """Check the selector, the template and the update strategy. It has maxUnavailable or maxSurge, never both."""
     spec, strategy, path = daemons.spec, daemons.spec.updateStrategy, "spec.updateStrategy"
     selector_errors = Faults()
     validate_selector(spec.selector, "spec.selector", selector_errors)
-    faults.causes += selector_errors.causes
+    errors.causes += selector_errors.causes
     if not selector_errors.causes:
         selector = selectors.from_message(spec.selector) if spec.HasField("selector") else None
-        _validate_match(selector, spec.template, faults)
+        _validate_match(selector, spec.template, errors)
     if spec.HasField("selector") and _is_empty(spec.selector):
-        faults.invalid("spec.selector", spec.selector, "empty selector is invalid for daemonset")
-    _validate_template(spec.template, "DaemonSet", faults)
-    faults.at_least("spec.minReadySeconds", spec.minReadySeconds, 0)
+        errors.invalid("spec.selector", spec.selector, "empty selector is invalid for daemonset")
+    _validate_template(spec.template, "DaemonSet", errors)
+    errors.at_least("spec.minReadySeconds", spec.minReadySeconds, 0)
     if strategy.type == "RollingUpdate":
-        _validate_daemons_update(strategy.rollingUpdate, f"{path}.rollingUpdate", faults)
+        _validate_daemons_update(strategy.rollingUpdate, f"{path}.rollingUpdate", errors)
     elif strategy.type != "OnDelete":
-        faults.not_supported(path, go_form(strategy), ("RollingUpdate", "OnDelete"), in_order=True)
-    faults.at_least("spec.revisionHistoryLimit", spec.revisionHistoryLimit, 0)
+        errors.not_supported(path, go_form(strategy), ("RollingUpdate", "OnDelete"), in_order=True)
+    errors.at_least("spec.revisionHistoryLimit", spec.revisionHistoryLimit, 0)
 
 
-def _validate_daemons_update(rolling: apps.RollingUpdateDaemonSet, path: str, faults: Faults) -> None:
+def _validate_daemons_update(rolling: apps.RollingUpdateDaemonSet, path: str, errors: Faults) -> None:
     fields = ("maxUnavailable", "maxSurge")
     for name in fields:
-        _validate_int_or_percent(getattr(rolling, name), f"{path}.{name}", faults)
+        _validate_int_or_percent(getattr(rolling, name), f"{path}.{name}", errors)
     for name in fields:
-        _validate_max_percent(getattr(rolling, name), f"{path}.{name}", faults)
+        _validate_max_percent(getattr(rolling, name), f"{path}.{name}", errors)
     nonzero = [bool(_count(getattr(rolling, name))) for name in fields]
     if all(nonzero):
-        faults.invalid(f"{path}.maxSurge", rolling.maxSurge, "may not be set when maxUnavailable is non-zero")
+        errors.invalid(f"{path}.maxSurge", rolling.maxSurge, "may not be set when maxUnavailable is non-zero")
     elif not any(nonzero):
-        faults.required(f"{path}.maxUnavailable", "cannot be 0 when maxSurge is 0")
+        errors.required(f"{path}.maxUnavailable", "cannot be 0 when maxSurge is 0")
 
 
-def validate_stateful_set(stateful: apps.StatefulSet, faults: Faults) -> None:
+def validate_stateful_set(stateful: apps.StatefulSet, errors: Faults) -> None:
     """Check the policies for pods and claims, the update strategy, the claims, the selector and the template."""
     spec = stateful.spec
     if spec.podManagementPolicy not in ("OrderedReady", "Parallel"):
         message = "must be 'OrderedReady' or 'Parallel'"
-        faults.invalid("spec.podManagementPolicy", spec.podManagementPolicy, message)
-    _validate_ordered_update(spec.updateStrategy, "spec.updateStrategy", faults)
+        errors.invalid("spec.podManagementPolicy", spec.podManagementPolicy, message)
+    _validate_ordered_update(spec.updateStrategy, "spec.updateStrategy", errors)
     for name in ("whenDeleted", "whenScaled"):
         retention = getattr(spec.persistentVolumeClaimRetentionPolicy, name)
         if retention not in RETENTIONS:
             path = f"spec.persistentVolumeClaimRetentionPolicy.{name}"
-            faults.not_supported(path, retention, RETENTIONS, in_order=True)
+            errors.not_supported(path, retention, RETENTIONS, in_order=True)
     for index, claim in enumerate(spec.volumeClaimTemplates):
-        validate_claim_spec(claim.spec, f"spec.volumeClaimTemplates[{index}].spec", faults)
-    faults.at_least("spec.replicas", spec.replicas, 0)
-    faults.at_least("spec.minReadySeconds", spec.minReadySeconds, 0)
-    faults.at_least("spec.ordinals.start", spec.ordinals.start, 0)
+        validate_claim_spec(claim.spec, f"spec.volumeClaimTemplates[{index}].spec", errors)
+    errors.at_least("spec.replicas", spec.replicas, 0)
+    errors.at_least("spec.minReadySeconds", spec.minReadySeconds, 0)
+    errors.at_least("spec.ordinals.start", spec.ordinals.start, 0)
     if spec.serviceName:
-        faults.each_invalid("spec.serviceName", spec.serviceName, names.dns_label(spec.serviceName))
-    _validate_selection(with_claims(stateful).spec, "statefulset", "StatefulSet", faults)
+        errors.each_invalid("spec.serviceName", spec.serviceName, names.dns_label(spec.serviceName))
+    _validate_selection(with_claims(stateful).spec, "statefulset", "StatefulSet", errors)
 
 
-def _validate_ordered_update(strategy: apps.StatefulSetUpdateStrategy, path: str, faults: Faults) -> None:
+def _validate_ordered_update(strategy: apps.StatefulSetUpdateStrategy, path: str, errors: Faults) -> None:
     rolling, at = strategy.rollingUpdate, f"{path}.rollingUpdate"
     if strategy.type == "OnDelete":
         if strategy.HasField("rollingUpdate"):
-            faults.invalid(at, go_form(rolling), "only allowed for updateStrategy 'RollingUpdate'")
+            errors.invalid(at, go_form(rolling), "only allowed for updateStrategy 'RollingUpdate'")
     elif strategy.type != "RollingUpdate":
-        faults.invalid(path, go_form(strategy), "must be 'RollingUpdate' or 'OnDelete'")
+        errors.invalid(path, go_form(strategy), "must be 'RollingUpdate' or 'OnDelete'")
     else:
-        faults.at_least(f"{at}.partition", rolling.partition, 0)
+        errors.at_least(f"{at}.partition", rolling.partition, 0)
         if rolling.HasField("maxUnavailable"):
-            _validate_int_or_percent(rolling.maxUnavailable, f"{at}.maxUnavailable", faults)
+            _validate_int_or_percent(rolling.maxUnavailable, f"{at}.maxUnavailable", errors)
             if not _count(rolling.maxUnavailable):
-                faults.invalid(f"{at}.maxUnavailable", rolling.maxUnavailable, "cannot be 0")
-            _validate_max_percent(rolling.maxUnavailable, f"{at}.maxUnavailable", faults)
+                errors.invalid(f"{at}.maxUnavailable", rolling.maxUnavailable, "cannot be 0")
+            _validate_max_percent(rolling.maxUnavailable, f"{at}.maxUnavailable", errors)
 
 
 def with_claims(stateful: apps.StatefulSet) -> apps.StatefulSet:
@@ -169,58 +169,58 @@ def with_claims(stateful: apps.StatefulSet) -> apps.StatefulSet:
 # -- selectors and templates -------------------------------------------------------------------------------------
 
 
-def _validate_selection(spec: Any, kind_name: str, kind: str, faults: Faults) -> None:
+def _validate_selection(spec: Any, kind_name: str, kind: str, errors: Faults) -> None:
     """Check the selector and the template of a workload. ``kind_name`` and ``kind`` are its names in errors."""
     if not spec.HasField("selector"):
-        faults.required("spec.selector")
+        errors.required("spec.selector")
     selector_errors = Faults()
     validate_selector(spec.selector, "spec.selector", selector_errors)
-    faults.causes += selector_errors.causes
+    errors.causes += selector_errors.causes
     if spec.HasField("selector") and _is_empty(spec.selector):
-        faults.invalid("spec.selector", spec.selector, f"empty selector is invalid for {kind_name}")
+        errors.invalid("spec.selector", spec.selector, f"empty selector is invalid for {kind_name}")
     if selector_errors.causes:
-        faults.invalid("spec.selector", spec.selector, "" if kind_name == "statefulset" else "invalid label selector")
+        errors.invalid("spec.selector", spec.selector, "" if kind_name == "statefulset" else "invalid label selector")
         return
-    _validate_match(selectors.from_message(spec.selector) if spec.HasField("selector") else None, spec.template, faults)
-    _validate_template(spec.template, kind, faults)
+    _validate_match(selectors.from_message(spec.selector) if spec.HasField("selector") else None, spec.template, errors)
+    _validate_template(spec.template, kind, errors)
 
 
 def _is_empty(selector: LabelSelector) -> bool:
     return not selector.matchLabels and not selector.matchExpressions
 
 
-def _validate_match(selector: selectors.Selector | None, template: core.PodTemplateSpec, faults: Faults) -> None:
+def _validate_match(selector: selectors.Selector | None, template: core.PodTemplateSpec, errors: Faults) -> None:
     """The selector must match the labels of the template. None matches nothing."""
     labels: Mapping[str, str] = template.metadata.labels
     if selector is None or not selector.matches(labels):
         message = "`selector` does not match template `labels`"
-        faults.invalid(f"{TEMPLATE}.metadata.labels", dict(sorted(labels.items())) or NULL, message)
+        errors.invalid(f"{TEMPLATE}.metadata.labels", dict(sorted(labels.items())) or NULL, message)
 
 
-def _validate_template(template: core.PodTemplateSpec, kind: str, faults: Faults) -> None:
+def _validate_template(template: core.PodTemplateSpec, kind: str, errors: Faults) -> None:
     """Check the template of a workload whose pods run as long as the workload exists. They must always restart."""
-    validate_template(template, TEMPLATE, faults)
+    validate_template(template, TEMPLATE, errors)
     if template.spec.restartPolicy != "Always":
-        faults.not_supported(f"{TEMPLATE}.spec.restartPolicy", template.spec.restartPolicy, ["Always"])
+        errors.not_supported(f"{TEMPLATE}.spec.restartPolicy", template.spec.restartPolicy, ["Always"])
     if template.spec.HasField("activeDeadlineSeconds"):
         message = f"activeDeadlineSeconds in {kind} is not Supported"
-        faults.forbidden(f"{TEMPLATE}.spec.activeDeadlineSeconds", message)
+        errors.forbidden(f"{TEMPLATE}.spec.activeDeadlineSeconds", message)
 
 
 # -- counts and percentages --------------------------------------------------------------------------------------
 
 
-def _validate_int_or_percent(value: IntOrString, path: str, faults: Faults) -> None:
+def _validate_int_or_percent(value: IntOrString, path: str, errors: Faults) -> None:
     """The value must be a number, or a percentage of the replicas."""
     if value.type == 0:
-        faults.at_least(path, value.intVal, 0)
+        errors.at_least(path, value.intVal, 0)
     else:
-        faults.each_invalid(path, value, names.percent(value.strVal))
+        errors.each_invalid(path, value, names.percent(value.strVal))
 
 
-def _validate_max_percent(value: IntOrString, path: str, faults: Faults) -> None:
+def _validate_max_percent(value: IntOrString, path: str, errors: Faults) -> None:
     if value.type == 1 and not names.percent(value.strVal) and int(value.strVal[:-1]) > 100:
-        faults.invalid(path, value, "must not be greater than 100%")
+        errors.invalid(path, value, "must not be greater than 100%")
 
 
 def _count(value: IntOrString) -> int:
@@ -229,26 +229,26 @@ def _count(value: IntOrString) -> int:
     return value.intVal if value.type == 0 else int(digits) if digits.isdecimal() else 0
 
 
-def validate_budget(budget: policy.PodDisruptionBudget, faults: Faults) -> None:
+def validate_budget(budget: policy.PodDisruptionBudget, errors: Faults) -> None:
     """Check the selector and the limit, which is either minAvailable or maxUnavailable."""
     spec = budget.spec
     if spec.HasField("minAvailable") and spec.HasField("maxUnavailable"):
-        faults.invalid("spec", go_form(spec), "minAvailable and maxUnavailable cannot be both set")
+        errors.invalid("spec", go_form(spec), "minAvailable and maxUnavailable cannot be both set")
     for name in ("minAvailable", "maxUnavailable"):
-        _validate_int_or_percent(getattr(spec, name), f"spec.{name}", faults)
-        _validate_max_percent(getattr(spec, name), f"spec.{name}", faults)
-    validate_selector(spec.selector, "spec.selector", faults)
+        _validate_int_or_percent(getattr(spec, name), f"spec.{name}", errors)
+        _validate_max_percent(getattr(spec, name), f"spec.{name}", errors)
+    validate_selector(spec.selector, "spec.selector", errors)
     eviction_policy = spec.unhealthyPodEvictionPolicy
     if spec.HasField("unhealthyPodEvictionPolicy") and eviction_policy not in EVICTION_POLICIES:
-        faults.not_supported("spec.unhealthyPodEvictionPolicy", eviction_policy, EVICTION_POLICIES)
+        errors.not_supported("spec.unhealthyPodEvictionPolicy", eviction_policy, EVICTION_POLICIES)
 
 
 # -- updates -----------------------------------------------------------------------------------------------------
 
 
-def validate_fixed_selector(new: Any, old: Any, faults: Faults) -> None:
+def validate_fixed_selector(new: Any, old: Any, errors: Faults) -> None:
     """The selector cannot change, because it determines which pods belong to the workload."""
-    faults.fixed("selector", new.spec, old.spec)
+    errors.fixed("selector", new.spec, old.spec)
 
 
 STATEFUL_MUTABLE = (
@@ -262,7 +262,7 @@ STATEFUL_MUTABLE = (
 )
 
 
-def validate_stateful_set_update(new: apps.StatefulSet, old: apps.StatefulSet, faults: Faults) -> None:
+def validate_stateful_set_update(new: apps.StatefulSet, old: apps.StatefulSet, errors: Faults) -> None:
     """Only the fields in ``STATEFUL_MUTABLE`` can change. The others determine the set's pods and claims."""
     before, after = copy_of(old.spec), copy_of(new.spec)
     for name in STATEFUL_MUTABLE:
@@ -272,26 +272,26 @@ def validate_stateful_set_update(new: apps.StatefulSet, old: apps.StatefulSet, f
         claim.ClearField("status")
     if not equal(after, before):
         known = ", ".join(f"'{name}'" for name in STATEFUL_MUTABLE[:-1]) + f" and '{STATEFUL_MUTABLE[-1]}'"
-        faults.forbidden("spec", f"updates to statefulset spec for fields other than {known} are forbidden")
+        errors.forbidden("spec", f"updates to statefulset spec for fields other than {known} are forbidden")
 
 
-def validate_controller_revision(revision: apps.ControllerRevision, faults: Faults) -> None:
+def validate_controller_revision(revision: apps.ControllerRevision, errors: Faults) -> None:
     """Check the data, which is an earlier state of a workload's template, and the revision number."""
-    faults.at_least("revision", revision.revision, 0)
+    errors.at_least("revision", revision.revision, 0)
     data = revision.data.raw.strip()
     if not data or data == b"null":
-        faults.required("data", "data is mandatory")
+        errors.required("data", "data is mandatory")
     elif not data.startswith(b"{"):
-        faults.required("data", "data must be a valid JSON object")
+        errors.required("data", "data must be a valid JSON object")
 
 
 def validate_controller_revision_update(
-    new: apps.ControllerRevision, old: apps.ControllerRevision, faults: Faults
+    new: apps.ControllerRevision, old: apps.ControllerRevision, errors: Faults
 ) -> None:
     """The data cannot change."""
     if not equal(new, type(new)(metadata=new.metadata, data=old.data, revision=new.revision)):
-        faults.invalid("data", new.data, "field is immutable")
+        errors.invalid("data", new.data, "field is immutable")
 
 
-def validate_nothing_fixed(new: Any, old: Any, faults: Faults) -> None:
+def validate_nothing_fixed(new: Any, old: Any, errors: Faults) -> None:
     """Every field of a ReplicationController can change."""

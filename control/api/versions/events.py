@@ -41,23 +41,23 @@ def _copy_fields(source: Any, target: Any, names: dict[str, str]) -> Any:
     return target
 
 
-def validate(event: events.Event, faults: Faults) -> None:
+def validate(event: events.Event, errors: Faults) -> None:
     """Check what this version requires of a new event: who reports it, and what was done."""
     if not event.eventTime.seconds:
-        faults.required("eventTime")
+        errors.required("eventTime")
     for name in ("reportingController", "reportingInstance", "action", "reason"):
         if not getattr(event, name):
-            faults.required(name)
-    faults.one_of("type", event.type, ("Normal", "Warning"))
+            errors.required(name)
+    errors.one_of("type", event.type, ("Normal", "Warning"))
     if len(event.note.encode()) > NOTE_BYTES_MAX:
-        faults.invalid("note", None, f"can have at most {NOTE_BYTES_MAX} bytes")
+        errors.invalid("note", None, f"can have at most {NOTE_BYTES_MAX} bytes")
     for name in NAMES:
         if name.startswith("deprecated") and getattr(event, name) not in (0, type(getattr(event, name))()):
-            faults.invalid(name, None, "needs to be unset")
+            errors.invalid(name, None, "needs to be unset")
 
 
-def validate_update(new: events.Event, old: events.Event, faults: Faults) -> None:
+def validate_update(new: events.Event, old: events.Event, errors: Faults) -> None:
     """Only the series and the metadata can change."""
     for name in FIELDS:
         if name not in ("metadata", "series"):
-            faults.immutable(name, getattr(new, name), getattr(old, name))
+            errors.immutable(name, getattr(new, name), getattr(old, name))

@@ -74,7 +74,7 @@ def test_a_list_may_be_empty_or_have_empty_parts(items: str) -> None:
 
 
 def test_json_that_no_text_can_hold_is_refused() -> None:
-    with pytest.raises(DecodeError, match=r"\\ud800 is half of a character"):
+    with pytest.raises(DecodeError, match=r"\\ud800 is an unpaired surrogate"):
         yaml_documents('{"a": "\\ud800"}')
 
 
@@ -92,7 +92,7 @@ HEAD = "apiVersion: v1\nkind: ConfigMap\nmetadata: {name: a}\n"
     ],
 )
 def test_a_hint_has_the_value_as_it_was_typed(typed: str, kind: str) -> None:
-    message = rf'data\[version\]: expected text, got the {kind} {typed}; quote it: "{typed}"$'
+    message = rf'data\[version\]: expected a string, got the {kind} {typed}; quote it: "{typed}"$'
     item = f"{{apiVersion: v1, kind: ConfigMap, data: {{a.b: x, version: {typed}}}}}"
     for text in (item, f"{HEAD}---\napiVersion: v1\nkind: List\nitems:\n- {item}"):
         with pytest.raises(DecodeError, match=message):
@@ -100,20 +100,20 @@ def test_a_hint_has_the_value_as_it_was_typed(typed: str, kind: str) -> None:
 
 
 def test_a_hint_about_a_secret_names_no_value() -> None:
-    with pytest.raises(DecodeError, match=r"stringData\[pin\]: expected text: put the value in quotes$"):
+    with pytest.raises(DecodeError, match=r"stringData\[pin\]: expected a string: put the value in quotes$"):
         from_yaml_documents("apiVersion: v1\nkind: Secret\nmetadata: {name: a}\nstringData: {pin: 0042}")
 
 
 @pytest.mark.parametrize(
     ("text", "message"),
     [
-        ("data:\n\ta: b\n", "line 2 is indented with a tab: YAML takes blanks"),
-        ("data:\n  a: b\n\tc: d\n", "line 3 is indented with a tab: YAML takes blanks"),
+        ("data:\n\ta: b\n", "line 2 is indented with a tab: YAML requires spaces"),
+        ("data:\n  a: b\n\tc: d\n", "line 3 is indented with a tab: YAML requires spaces"),
         ("data:\n\u00a0\u00a0a: b\n", r"line 2 is indented with a no-break space \(U\+00A0\)"),
         ("kind:\u00a0A\nb: c\n", "line 1 has a no-break space after the colon"),
         ("data:\n  a:\u00a0b\n", "line 2 has a no-break space after the colon"),
-        ("```yaml\na: b\n```\n", "line 1 is the fence of a block in Markdown"),
-        ('// why\n{"a": 1}\n', "line 1 is a comment of another language"),
+        ("```yaml\na: b\n```\n", "line 1 is a Markdown code fence"),
+        ('// why\n{"a": 1}\n', "line 1 is a comment in another language"),
         ("a: 1\nb: c: d\n", "line 2, column 5: mapping values are not allowed in this context"),
     ],
 )

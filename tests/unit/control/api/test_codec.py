@@ -164,11 +164,11 @@ def test_every_fault_is_reported_at_once_with_its_path() -> None:
     )
     assert errors_of(data) == {
         "spec.containers[0].imagePullPolcy": "unknown field, did you mean imagePullPolicy?",
-        "spec.containers[0].ports[0].containerPort": 'expected a whole number, got the text "80"',
-        "spec.containers[0].args": 'expected a list, got the text "x"',
+        "spec.containers[0].ports[0].containerPort": 'expected an integer, got the string "80"',
+        "spec.containers[0].args": 'expected a list, got the string "x"',
         "spec.volumes[0].configMap.nam": "unknown field, did you mean name?",
         "spec.restartpolicy": "unknown field, did you mean restartPolicy?",
-        "spec.nodeSelector[disk]": 'expected text, got the number 1; quote it: "1"',
+        "spec.nodeSelector[disk]": 'expected a string, got the number 1; quote it: "1"',
         "spec.terminationGracePeriodSeconds": f"{2**70} is out of range: it must be at least {-(2**63)} and at most "
         f"{2**63 - 1}",
     }
@@ -176,14 +176,14 @@ def test_every_fault_is_reported_at_once_with_its_path() -> None:
 
 def test_a_document_that_names_no_known_type_says_what_to_write() -> None:
     assert errors_of({}) == {
-        "apiVersion": "required: say which apiVersion, for example v1",
-        "kind": "required: say which kind, for example Pod",
+        "apiVersion": "required: specify the apiVersion, for example v1",
+        "kind": "required: specify the kind, for example Pod",
     }
     assert "use apiVersion apps/v1" in errors_of({"apiVersion": "v1", "kind": "Deployment"})["kind"]
     assert "did you mean Pod?" in errors_of({"apiVersion": "v1", "kind": "Podd"})["kind"]
     assert "got a list" in errors_of([])[""]
     assert errors_of({"apiVersion": "v1", "kind": "Node"}, core.Pod) == {
-        "kind": 'expected Pod here, got the text "Node"'
+        "kind": 'expected Pod here, got the string "Node"'
     }
 
 
