@@ -29,12 +29,12 @@ ROOT = b"/registry/"
 COMPACTION_KEY = b"/registry/.compact"
 """Below the watched prefix, so that each write advances the revision of the watch caches."""
 TABLES = "/registry/.tables/"
-"""Where the last writes of tables are recorded (see ``basis.py``). The keys have no value: their revision says it."""
+"""Where the last writes of tables are recorded (see ``basis.py``). The keys have no value; only revisions matter."""
 UNSEALED = Sealer()
 PAGE = 500
 """Keys per read of a long range."""
 STATUS_S = 1.0
-"""How long the store may take to say whether its disk is full."""
+"""Timeout for checking whether the store's disk is full."""
 
 
 class KeyExists(Exception):
@@ -87,7 +87,7 @@ def prefix_of(kind: Kind, namespace: str = "") -> str:
 
 
 def decode(kind: Kind, kv: KeyValue, sealer: Sealer = UNSEALED) -> Stored:
-    """The object of a key-value pair. Raises codec.DecodeError for bytes that are no object."""
+    """The object of a key-value pair. Raises codec.DecodeError for bytes that are not an object."""
     key = kv.key.decode()
     value, is_stale = sealer.open(kind, key, kv.value)
     obj = from_envelope(value, kind.message) if value.startswith(MAGIC) else _from_json(kind, value)
@@ -139,7 +139,7 @@ def translate(err: etcd_errors.EtcdError) -> Exception:
     if isinstance(err, etcd_errors.TooLarge) or "message larger than max" in str(err):  # the latter is gRPC's
         return ObjectTooLarge(f"the object is larger than the store accepts: make it smaller, or split it ({err})")
     if isinstance(err, etcd_errors.RequestTimeout):
-        return Timeout(f"the store did not answer in time: {err}")
+        return Timeout(f"the store did not respond in time: {err}")
     return Unavailable(f"the store cannot be used: {err}")
 
 
@@ -160,10 +160,10 @@ class Storage:
     async def get(self, kind: Kind, key: str) -> Stored | None:
         """The object at ``key`` now, linearizably."""
         try:
-            answer = await self._etcd.range(key.encode())
+            response = await self._etcd.range(key.encode())
         except etcd_errors.EtcdError as err:
             raise translate(err) from err
-        return await self._first(kind, answer.kvs)
+        return await self._first(kind, response.kvs)
 
     async def revision(self) -> int:
         """The store's revision now, linearizably: every acknowledged write is at or below it."""
@@ -173,26 +173,26 @@ class Storage:
             raise translate(err) from err
 
     async def status(self) -> StatusResponse:
-        """The state of the member that answers. It needs no leader."""
+        """The status of the member that responds. It needs no leader."""
         try:
             return await self._etcd.status()
         except etcd_errors.EtcdError as err:
             raise translate(err) from err
 
     async def disk_trouble(self) -> str:
-        """The store's message while it waits for space; else empty."""
+        """The store's message while it waits for disk space; otherwise empty."""
         return await self._etcd.disk_trouble(STATUS_S)
 
     async def create(self, kind: Kind, key: str, obj: Message, lease: int = 0, basis: Basis = NOTHING) -> int:
         """Write a new key; returns its revision. Raises KeyExists, Outdated."""
         name, value = key.encode(), self._sealer.seal(kind, key, await compute(encode, kind, obj))
         began = monotonic()
-        answer = await self._txn(name, 0, op_put(name, value, lease=lease), basis)
-        if not answer.succeeded:
-            if answer.responses[0].response_range.kvs:
+        response = await self._txn(name, 0, op_put(name, value, lease=lease), basis)
+        if not response.succeeded:
+            if response.responses[0].response_range.kvs:
                 raise KeyExists(key)
-            raise Outdated(answer.header.revision)
-        revision: int = answer.header.revision
+            raise Outdated(response.header.revision)
+        revision: int = response.header.revision
         self.journal.note(kind, key, revision, "create", monotonic() - began)
         return revision
 
@@ -202,8 +202,8 @@ class Storage:
         """Overwrite ``key`` if it is still at ``revision``; returns the new one. Raises Changed, Outdated."""
         name, value = key.encode(), self._sealer.seal(kind, key, await compute(encode, kind, obj))
         began = monotonic()
-        answer = await self._txn(name, revision, op_put(name, value, lease=lease), basis)
-        written = await self._written(kind, answer, revision)
+        response = await self._txn(name, revision, op_put(name, value, lease=lease), basis)
+        written = await self._written(kind, response, revision)
         self.journal.note(kind, key, written, "update", monotonic() - began)
         return written
 
@@ -220,7 +220,7 @@ class Storage:
     async def history(self, kind: Kind, key: str) -> tuple[list[Past], int]:
         """All versions of the object at ``key`` that the store still has, and the oldest revision that it has.
 
-        Versions whose bytes are no object are left out: the others must be seen, also to repair this one.
+        Undecodable versions are omitted, so that the others remain available, for example to repair the object.
         """
         oldest = await self.oldest()
         try:
@@ -231,8 +231,8 @@ class Storage:
         past = [Past(first.revision, first)] if first is not None and first.revision < oldest else []
         for event in events:
             with suppress(DecodeError):
-                is_there = event.type != event.DELETE
-                stored = await compute(decode, kind, event.kv, self._sealer) if is_there else None
+                exists = event.type != event.DELETE
+                stored = await compute(decode, kind, event.kv, self._sealer) if exists else None
                 past.append(Past(event.kv.mod_revision, stored))
         return past, oldest
 
@@ -256,11 +256,13 @@ class Storage:
     async def page(self, kind: Kind, prefix: str, start: str, limit: int, revision: int) -> KeyPage:
         """Up to ``limit`` objects from key ``start`` on, as they were at ``revision``. Raises Expired."""
         try:
-            answer = await self._etcd.range(start.encode(), prefix_end(prefix.encode()), revision=revision, limit=limit)
+            response = await self._etcd.range(
+                start.encode(), prefix_end(prefix.encode()), revision=revision, limit=limit
+            )
         except etcd_errors.EtcdError as err:
             raise translate(err) from err
-        items = [await compute(self._readable, kind, kv) for kv in answer.kvs]
-        return KeyPage(items, revision or answer.header.revision, answer.more, answer.count)
+        items = [await compute(self._readable, kind, kv) for kv in response.kvs]
+        return KeyPage(items, revision or response.header.revision, response.more, response.count)
 
     async def grant_lease(self, ttl_s: int) -> int:
         """A store lease that deletes its keys after ``ttl_s`` seconds."""
@@ -283,7 +285,7 @@ class Storage:
             compare_mod(key, "=", revision),
             *(compare_mod(_table(name), "<", seen + 1) for name, seen in basis.tables.items()),
             *(compare_mod(name.encode(), "=", seen) for name, seen in basis.unchanged.items()),
-            *(compare_mod(each.key.encode(), "=", each.revision) for each in basis.companions),
+            *(compare_mod(companion.key.encode(), "=", companion.revision) for companion in basis.companions),
         ]
         effects = [
             op,
@@ -295,30 +297,34 @@ class Storage:
             return await self._etcd.txn(conditions, effects, [op_range(key)])
         except etcd_errors.EtcdError as err:
             failure = translate(err)
-            if isinstance(failure, Timeout | Unavailable) and (trouble := await self.disk_trouble()):
-                failure = type(failure)(f"{trouble}; this change may still happen when there is space again")
+            if isinstance(failure, Timeout | Unavailable) and (disk_error := await self.disk_trouble()):
+                failure = type(failure)(f"{disk_error}; this change may still happen when there is space again")
             raise failure from err
 
-    def _companion(self, each: Companion) -> Any:
-        name = each.key.encode()
-        if each.obj is None:
+    def _companion(self, companion: Companion) -> Any:
+        name = companion.key.encode()
+        if companion.obj is None:
             return op_delete(name)
-        return op_put(name, self._sealer.seal(each.kind, each.key, encode(each.kind, each.obj)), lease=each.lease)
+        return op_put(
+            name,
+            self._sealer.seal(companion.kind, companion.key, encode(companion.kind, companion.obj)),
+            lease=companion.lease,
+        )
 
-    async def _written(self, kind: Kind, answer: Any, expected: int) -> int:
-        if not answer.succeeded:
-            current = await self._first(kind, answer.responses[0].response_range.kvs)
+    async def _written(self, kind: Kind, response: Any, expected: int) -> int:
+        if not response.succeeded:
+            current = await self._first(kind, response.responses[0].response_range.kvs)
             if current is not None and current.revision == expected:
-                raise Outdated(answer.header.revision)
+                raise Outdated(response.header.revision)
             raise Changed(current)
-        revision: int = answer.header.revision
+        revision: int = response.header.revision
         return revision
 
     async def _first(self, kind: Kind, kvs: Any) -> Stored | None:
         return await compute(self._readable, kind, kvs[0]) if kvs else None
 
     def _readable(self, kind: Kind, kv: KeyValue) -> Stored:
-        """The object of a pair. Raises InternalError naming a key whose bytes are no object."""
+        """Decode a key-value pair. Raises InternalError with the key if its bytes are not an object."""
         try:
             return decode(kind, kv, self._sealer)
         except DecodeError as err:
