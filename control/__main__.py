@@ -6,7 +6,7 @@ import sys
 from pathlib import Path
 from runpy import run_path
 
-if __name__ == "__main__":  # first: a foreign package of the same name may hide an import below
+if __name__ == "__main__":  # first, because another package of the same name may shadow an import below
     run_path(str(Path(__file__).parents[1] / "knarr/ours.py"))["check"]("protos", "raftstore")
 
 from knarr.rpc.serving import add_flags, configure_logging, run
@@ -16,7 +16,7 @@ COMPONENTS = {
     "scheduler": "assigns pods to nodes",
     "controllers": "runs controllers, such as those of deployments and services",
     "kubelet": "runs the pods of a node, with a CRI runtime",
-    "hollow": "plays many nodes whose pods run no containers, for tests of the control plane",
+    "hollow": "simulates many nodes whose pods run no containers, for testing the control plane",
 }
 
 

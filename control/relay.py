@@ -35,11 +35,11 @@ class Sockets(Protocol):
 
 
 class StreamFailed(Exception):
-    """The streaming server refused or broke the stream."""
+    """The streaming server rejected or aborted the stream."""
 
 
 def exit_of(status: bytes) -> pb.Exit:
-    """How the process ended, from the Status on the error channel."""
+    """How the process exited, from the Status on the error channel."""
     try:
         document = json.loads(status)
     except ValueError:
@@ -56,21 +56,21 @@ def exit_of(status: bytes) -> pb.Exit:
 async def deliver(
     relay: Relay, first: Input, requests: AsyncIterator[Input]
 ) -> AsyncGenerator[pb.StreamResponse, None]:
-    """Yield the responses of ``relay`` up to the exit, and pass on all of ``requests`` even if the client leaves.
+    """Yield the responses of ``relay`` up to the exit, and pass on all of ``requests`` even if the client disconnects.
 
     If this generator is cancelled or closed, the relay continues in the background with its output discarded. It is
     cancelled once it has sent the remaining requests and the end of stdin. So ``requests`` must end when the client has
-    left, and the relay must not take a request before it has sent the previous one. Raises what the relay raises.
+    disconnected, and the relay must not take a request before it has sent the previous one. Raises the relay's errors.
     """
     responses: asyncio.Queue[pb.StreamResponse | None] = asyncio.Queue(1)
-    is_sent = has_left = False
+    is_sent = is_disconnected = False
 
     async def all_requests() -> AsyncIterator[Input]:
         nonlocal is_sent
-        async for request in _in_parts(first, requests):
+        async for request in _split_input(first, requests):
             yield request
         is_sent = True
-        if has_left:
+        if is_disconnected:
             relaying.cancel()
 
     async def run() -> pb.StreamResponse | None:
@@ -79,11 +79,11 @@ async def deliver(
                 async for message in messages:
                     if message.HasField("exit"):
                         return message
-                    if not has_left:
+                    if not is_disconnected:
                         await responses.put(message)
             return None
         finally:
-            if not has_left:
+            if not is_disconnected:
                 await responses.put(None)
 
     relaying = in_background(run())
@@ -93,14 +93,14 @@ async def deliver(
         if (exited := await relaying) is not None:
             yield exited
     finally:
-        has_left = True
+        is_disconnected = True
         if responses.full():
             responses.get_nowait()
         if is_sent:
             relaying.cancel()
 
 
-async def _in_parts(first: Input, requests: AsyncIterator[Input]) -> AsyncIterator[Input]:
+async def _split_input(first: Input, requests: AsyncIterator[Input]) -> AsyncIterator[Input]:
     """The requests with large input split, and with ``stdin_closed`` at the end if stdin is still open."""
     is_open = first.start.stdin
     async for request in requests:

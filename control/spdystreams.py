@@ -1,7 +1,7 @@
 """Exec, attach and port-forward as a client of a kubelet or runtime: translates between SPDY and the relay's messages.
 
-SPDY, not WebSocket, because kubelets and runtimes of every version speak it, and it can close the input
-alone. Source: Kubernetes' package k8s.io/client-go/tools/remotecommand.
+It uses SPDY, not WebSocket, because kubelets and runtimes of every version support it, and it can close stdin
+separately. Source: Kubernetes' package k8s.io/client-go/tools/remotecommand.
 """
 
 import asyncio
@@ -30,10 +30,10 @@ async def command(
 ) -> AsyncGenerator[pb.StreamResponse, None]:
     """Relay ``requests`` to a process; yield its output, then its exit. Raises StreamFailed, ConnectionError."""
     channels = {"stdin": STDIN, "stdout": STDOUT, "stderr": STDERR}
-    wanted = {"error": ERROR, **{name: number for name, number in channels.items() if getattr(start, name)}}
-    wanted |= {"resize": RESIZE} if start.tty else {}
-    await link.send(b"".join(link.codec.open(number, {"streamtype": name}) for name, number in wanted.items()))
-    sending = asyncio.create_task(_send(link, set(wanted.values()), requests), name="stream-input")
+    streams = {"error": ERROR, **{name: number for name, number in channels.items() if getattr(start, name)}}
+    streams |= {"resize": RESIZE} if start.tty else {}
+    await link.send(b"".join(link.codec.open(number, {"streamtype": name}) for name, number in streams.items()))
+    sending = asyncio.create_task(_send(link, set(streams.values()), requests), name="stream-input")
     try:
         status = b""
         while (event := await link.next_event()) is not None and not isinstance(event, GoneAway):
@@ -43,7 +43,7 @@ async def command(
                 yield pb.StreamResponse(stderr=event.data)
             elif isinstance(event, Data | Reset) and event.stream == ERROR:
                 status += event.data if isinstance(event, Data) else b""
-                if isinstance(event, Reset) or event.fin or _is_whole(status):
+                if isinstance(event, Reset) or event.fin or _is_complete_json(status):
                     break
         if not status:
             raise StreamFailed("the stream ended without an exit code")
@@ -53,8 +53,8 @@ async def command(
         await asyncio.gather(sending, return_exceptions=True)
 
 
-def _is_whole(text: bytes) -> bool:
-    """Whether this is a whole JSON object: some runtimes close the connection without ending the stream."""
+def _is_complete_json(text: bytes) -> bool:
+    """Whether this is a complete JSON object: some runtimes close the connection without ending the stream."""
     try:
         json.loads(text)
     except ValueError:

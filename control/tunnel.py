@@ -1,6 +1,6 @@
-"""Passes a client's upgraded HTTP connection on to another server, unread.
+"""Proxies a client's upgraded HTTP connection to another server, without parsing it.
 
-So a stream keeps its protocol from end to end, WebSocket or SPDY, as in Kubernetes' apiserver and kubelet.
+A stream therefore keeps its protocol from end to end, WebSocket or SPDY, as in Kubernetes' apiserver and kubelet.
 """
 
 import asyncio
@@ -20,19 +20,19 @@ from knarr.streams.transport import LosslessProtocol, flush, in_background, send
 
 CHUNK_BYTES = 64 << 10
 READ_AHEAD_BYTES = 4 << 20
-"""How much of a client's input waits here for a slow reader. What waits in the client's kernel is lost if it exits."""
+"""How much client input is buffered for a slow reader. Input that is still in the client's kernel is lost on exit."""
 LINGER_S = 30.0
-"""How long the next server may take to close its side after the client has left."""
+"""How long the upstream server may take to close its side after the client has disconnected."""
 NOT_SENT = frozenset({"connection", "upgrade", "host", "content-length", "transfer-encoding", "authorization"})
 """Headers of the request that are not copied."""
 
 
 class Unreachable(Exception):
-    """No connection to the next server; the client has no answer yet."""
+    """The upstream server is unreachable; no response has been sent to the client yet."""
 
 
 def wants_upgrade(request: web.BaseRequest) -> bool:
-    """Whether a request asks for another protocol than HTTP."""
+    """Whether a request asks for a protocol upgrade."""
     return "upgrade" in request.headers.get("Connection", "").lower() and "Upgrade" in request.headers
 
 
@@ -45,25 +45,29 @@ async def tunnel(
 ) -> web.StreamResponse:
     """Send ``request`` to ``url``, then copy bytes both ways until either side closes.
 
-    ``headers`` replace those of the request, but for the upgrade itself. ``certified`` is the name in the next server's
-    certificate, if it is not that in ``url``.
+    ``headers`` replace those of the request, except for the upgrade itself. ``certified`` is the name in the upstream
+    server's certificate, if it differs from that in ``url``.
 
     Raises Unreachable.
     """
-    place = urlsplit(url)
-    secure = place.scheme == "https"
-    port = place.port or (443 if secure else 80)
+    target = urlsplit(url)
+    secure = target.scheme == "https"
+    port = target.port or (443 if secure else 80)
     try:
         options: Any = {"ssl": tls, "server_hostname": certified} if secure else {}
-        reader, writer = await asyncio.open_connection(place.hostname, port, **options)
+        reader, writer = await asyncio.open_connection(target.hostname, port, **options)
     except OSError as err:
-        raise Unreachable(f"cannot connect to {place.netloc}: {err}") from err
+        raise Unreachable(f"cannot connect to {target.netloc}: {err}") from err
     try:
-        kept = request.headers.items() if headers is None else headers
+        source_headers = request.headers.items() if headers is None else headers
         upgrade = [(name, request.headers[name]) for name in ("Connection", "Upgrade")]
-        sent = [(name, value) for name, value in map(_without_token, kept) if value and name.lower() not in NOT_SENT]
-        path = (place.path or "/") + (f"?{place.query}" if place.query else "")
-        lines = [f"{request.method} {path} HTTP/1.1", f"Host: {place.netloc}"]
+        sent = [
+            (name, value)
+            for name, value in map(_without_token, source_headers)
+            if value and name.lower() not in NOT_SENT
+        ]
+        path = (target.path or "/") + (f"?{target.query}" if target.query else "")
+        lines = [f"{request.method} {path} HTTP/1.1", f"Host: {target.netloc}"]
         lines += [f"{name}: {value}" for name, value in (*upgrade, *sent)]
         writer.write(("\r\n".join(lines) + "\r\n\r\n").encode("utf-8", "surrogateescape"))
         client = take_over(request)
@@ -71,7 +75,7 @@ async def tunnel(
         writer.close()
         raise
     try:
-        await asyncio.shield(in_background(_join(client, (reader, writer))))
+        await asyncio.shield(in_background(_pipe(client, (reader, writer))))
     finally:
         client[1].close()
     return Answered()
@@ -84,7 +88,7 @@ def _without_token(header: tuple[str, str]) -> tuple[str, str]:
 
 
 class Answered(web.Response):
-    """The answer to a request whose connection was taken over: there is nothing left to send."""
+    """The response to a request whose connection was hijacked: there is nothing left to send."""
 
     def __init__(self, status: int = 200) -> None:
         super().__init__(status=status)
@@ -98,8 +102,8 @@ class Answered(web.Response):
         """See aiohttp."""
 
 
-class _Taken(LosslessProtocol):
-    """The protocol of a connection that was taken over. ``owner``, aiohttp's protocol, hears when it is lost."""
+class _HijackedProtocol(LosslessProtocol):
+    """The protocol of a hijacked connection. ``owner``, aiohttp's protocol, is notified when it is lost."""
 
     def __init__(self, reader: asyncio.StreamReader, owner: asyncio.BaseProtocol) -> None:
         super().__init__(reader)
@@ -112,13 +116,13 @@ class _Taken(LosslessProtocol):
 
 
 def take_over(request: web.BaseRequest) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
-    """The client's connection as a stream. aiohttp reads and writes nothing on it any more. Raises ConnectionError."""
+    """Hijack the client's connection as a stream. aiohttp no longer reads or writes it. Raises ConnectionError."""
     transport: Any = request.transport
     if transport is None:
         raise ConnectionResetError("the client has disconnected")
     loop = asyncio.get_running_loop()
     reader = asyncio.StreamReader(limit=READ_AHEAD_BYTES // 2, loop=loop)
-    protocol = _Taken(reader, request.protocol)
+    protocol = _HijackedProtocol(reader, request.protocol)
     transport.set_protocol(protocol)
     protocol.connection_made(transport)
     transport.resume_reading()
@@ -128,10 +132,12 @@ def take_over(request: web.BaseRequest) -> tuple[asyncio.StreamReader, asyncio.S
 End = tuple[asyncio.StreamReader, asyncio.StreamWriter]
 
 
-async def _join(client: End, server: End) -> None:
+async def _pipe(client: End, server: End) -> None:
     """Copy until either side closes: both protocols end a stream with messages, never by half-closing TCP. The server
     still gets all that the client has sent."""
-    inward, outward = (asyncio.create_task(_copy(*way)) for way in ((client[0], server[1]), (server[0], client[1])))
+    inward, outward = (
+        asyncio.create_task(_copy(*direction)) for direction in ((client[0], server[1]), (server[0], client[1]))
+    )
     try:
         await asyncio.wait([inward, outward], return_when=asyncio.FIRST_COMPLETED)
         client[1].close()
@@ -154,7 +160,7 @@ async def _half_close(writer: asyncio.StreamWriter) -> None:
 
 
 async def _copy(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-    """Copy until the reader's end. Data for a peer that has left is discarded."""
+    """Copy until EOF. Data for a peer that has disconnected is discarded."""
     while data := await reader.read(CHUNK_BYTES):
         with suppress(ConnectionError):
             await send(writer, data)

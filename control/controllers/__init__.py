@@ -1,1 +1,1 @@
-"""The controllers, one file each, and the manager that elects a leader and runs them."""
+"""The controllers, grouped by subject, and the controller manager that runs them under leader election."""

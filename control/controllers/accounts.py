@@ -1,7 +1,7 @@
-"""Create what every namespace needs for its pods to call the API: the account ``default``, and the CA to trust.
+"""The service account controller: creates the ``default`` account and the root CA ConfigMap in every namespace.
 
-Our own apiserver does this itself. This controller is for clusters with Kubernetes' apiserver, which leaves it to the
-controllers, and only runs with ``--root-ca-file``.
+knarr's API server does this itself. This controller is for clusters with the Kubernetes API server, which leaves it to
+the controllers, and only runs with ``--root-ca-file``.
 """
 
 from contextlib import suppress
@@ -16,7 +16,7 @@ ACCOUNT, ROOT_CA, KEY = "default", "kube-root-ca.crt", "ca.crt"
 
 
 class AccountController(Controller):
-    """Creates both objects in each namespace, and again if they are deleted."""
+    """Creates both objects in each namespace, and recreates them if they are deleted."""
 
     name = "account"
 
@@ -35,7 +35,7 @@ class AccountController(Controller):
             self.queue.add(changed.namespace)
 
     async def sync(self, key: str) -> None:
-        """Create what the namespace ``key`` lacks."""
+        """Create the objects that are missing in namespace ``key``."""
         namespace = self._namespaces.get(key)
         if namespace is None or meta.is_deleting(namespace):
             return
@@ -43,9 +43,9 @@ class AccountController(Controller):
         if self.env.informer(core.ServiceAccount).get(f"{key}/{ACCOUNT}") is None:
             with suppress(errors.AlreadyExists):
                 await self.client.create(core.ServiceAccount(metadata={"name": ACCOUNT, "namespace": key}))
-        wanted = core.ConfigMap(metadata={"name": ROOT_CA, "namespace": key}, data={KEY: self._ca})
+        desired = core.ConfigMap(metadata={"name": ROOT_CA, "namespace": key}, data={KEY: self._ca})
         if config_map is None:
             with suppress(errors.AlreadyExists):
-                await self.client.create(wanted)
-        elif config_map.data != wanted.data:
-            await self.client.update(wanted)
+                await self.client.create(desired)
+        elif config_map.data != desired.data:
+            await self.client.update(desired)

@@ -1,7 +1,7 @@
-"""Claim the addresses of load balancers, so that two controllers that both believe to lead never give one twice.
+"""Claims on load balancer addresses, so that two controllers that both act as leader never assign an address twice.
 
-The claim is an IPAddress object, whose name is the address: the API server creates only one of a name. It refers to the
-service, and ``ctl get ipaddresses`` shows it. With the service, the API server deletes it, too.
+A claim is an IPAddress object named after the address, and the API server keeps names unique. It refers to the
+service, and ``ctl get ipaddresses`` shows it. The API server deletes it together with the service.
 """
 
 import logging
@@ -43,7 +43,7 @@ class AddressClaims:
         return True
 
     async def release(self, service: core.Service, address: str) -> None:
-        """End the claim of a service that goes on without ``address``. Raises ApiError."""
+        """Release the claim of a service that no longer uses ``address``. Raises ApiError."""
         self._held.pop(service.metadata.uid, None)
         try:
             claim = await self._client.get(IPAddress, address)
@@ -52,19 +52,19 @@ class AddressClaims:
         except errors.NotFound:
             return
 
-    async def _is_free(self, wanted: IPAddress) -> bool:
-        """Whether ``wanted`` exists already, or could replace a claim that its service has forgotten."""
-        name = wanted.metadata.name
+    async def _is_free(self, desired: IPAddress) -> bool:
+        """Whether the ``desired`` claim already exists, or has replaced a claim that its service no longer uses."""
+        name = desired.metadata.name
         try:
             claim = await self._client.get(IPAddress, name)
-            if claim.spec == wanted.spec:
+            if claim.spec == desired.spec:
                 return True
             if claim.metadata.labels.get(MANAGER) != OURS or await self._is_used(claim):
                 return False
             await self._client.delete(IPAddress, name, uid=claim.metadata.uid)
-            await self._client.create(wanted)
+            await self._client.create(desired)
         except (errors.NotFound, errors.AlreadyExists, errors.Conflict):
-            return False  # somebody else is faster
+            return False  # another controller won the race
         return True
 
     async def _is_used(self, claim: IPAddress) -> bool:

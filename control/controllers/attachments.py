@@ -1,7 +1,7 @@
-"""VolumeAttachments: ask storage drivers to attach the volumes of pods to their nodes. ``plan`` is pure.
+"""The attach/detach controller: creates VolumeAttachments for the volumes of pods. ``plan`` is pure.
 
-The driver's own controller (CSI's external-attacher) does it and writes the result into the object. A volume is
-detached when its node no longer needs it and no longer has it mounted, because data could be lost otherwise.
+The driver's controller (the CSI external-attacher) attaches the volume and writes the result to the object. To prevent
+data loss, a volume is only detached when its node neither needs it nor has it mounted.
 """
 
 import logging
@@ -32,36 +32,40 @@ PATIENCE_S = 360.0
 
 @dataclass(frozen=True)
 class Plan:
-    """The actions for one node. Volumes are named by their PersistentVolume, attachments by themselves."""
+    """The actions for one node. Volumes are identified by their PersistentVolume name, attachments by their own."""
 
     attach: tuple[VolumeAttachment, ...] = ()
     detach: tuple[str, ...] = ()
     in_use: tuple[str, ...] = ()
     """Attachments that the node does not need, but may still have mounted."""
     refused: dict[str, str] = field(default_factory=dict)
-    """Volumes that another node has, with that node."""
+    """Volumes that are attached to another node, with the name of that node."""
     attached: tuple[str, ...] = ()
     """The volumes that the node can mount now, by the names in its status."""
 
 
 def plan(
     node: str,
-    wanted: Mapping[str, core.PersistentVolume],
+    desired: Mapping[str, core.PersistentVolume],
     attachments: Iterable[VolumeAttachment],
     mounted: Collection[str],
 ) -> Plan:
     """Compare the volumes that the pods of ``node`` need with its attachments and those of the volumes.
 
-    ``wanted`` has them by the names of their attachments, ``mounted`` those in use by their names on the node.
+    ``desired`` maps attachment names to volumes. ``mounted`` holds the volumes in use, as named in the node's status.
     """
-    every = list(attachments)
-    here = {each.metadata.name: each for each in every if each.spec.nodeName == node}
+    all_attachments = list(attachments)
+    on_node = {
+        attachment.metadata.name: attachment for attachment in all_attachments if attachment.spec.nodeName == node
+    }
     elsewhere = {
-        each.spec.source.persistentVolumeName: each.spec.nodeName for each in every if each.spec.nodeName != node
+        attachment.spec.source.persistentVolumeName: attachment.spec.nodeName
+        for attachment in all_attachments
+        if attachment.spec.nodeName != node
     }
     attach, refused, attached = [], {}, []
-    for name, volume in wanted.items():
-        known = here.get(name)
+    for name, volume in desired.items():
+        known = on_node.get(name)
         source = volume.spec.persistentVolumeSource.csi
         if known is not None:
             if known.status.attached and not meta.is_deleting(known):
@@ -72,9 +76,9 @@ def plan(
             attachment = VolumeAttachment(metadata={"name": name}, spec={"attacher": source.driver, "nodeName": node})
             attachment.spec.source.persistentVolumeName = volume.metadata.name
             attach.append(attachment)
-    surplus = [each for name, each in here.items() if name not in wanted and OURS.fullmatch(name)]
+    surplus = [attachment for name, attachment in on_node.items() if name not in desired and OURS.fullmatch(name)]
     held = {attachment_of(name, node) for name in mounted}
-    left = [each.metadata.name for each in surplus if not meta.is_deleting(each)]
+    left = [attachment.metadata.name for attachment in surplus if not meta.is_deleting(attachment)]
     return Plan(
         tuple(attach), tuple(name for name in left if name not in held), tuple(name for name in left if name in held),
         refused, tuple(sorted(attached)),
@@ -82,7 +86,7 @@ def plan(
 
 
 class AttachmentController(Controller):
-    """Makes and deletes the VolumeAttachments of every node. A key is the name of a node."""
+    """Creates and deletes the VolumeAttachments of every node. A key is the name of a node."""
 
     name = "attachdetach"
 
@@ -96,12 +100,12 @@ class AttachmentController(Controller):
         self.attachments = env.informer(VolumeAttachment)
         self.pods.add_index("storage", _node_with_claims)
         self.pods.add_index("claim", claims.keys_used_by)
-        self.attachments.add_index("node", lambda each: [each.spec.nodeName])
-        self.attachments.add_index("volume", lambda each: [each.spec.source.persistentVolumeName])
+        self.attachments.add_index("node", lambda attachment: [attachment.spec.nodeName])
+        self.attachments.add_index("volume", lambda attachment: [attachment.spec.source.persistentVolumeName])
         self.pods.add_handler(self._pod_changed)
         self.nodes.add_handler(self._node_changed)
         self.claims.add_handler(self._claim_changed)
-        self.drivers.add_handler(lambda old, new: self._look_everywhere())
+        self.drivers.add_handler(lambda old, new: self._enqueue_all_nodes())
         self.attachments.add_handler(self._attachment_changed)
         self._refused: defaultdict[str, set[str]] = defaultdict(set)
         """The nodes that wait for a volume, by its name."""
@@ -114,40 +118,44 @@ class AttachmentController(Controller):
                 self.queue.add(node)
 
     def _node_changed(self, old: core.Node | None, new: core.Node | None) -> None:
-        if old is None or new is None or _of_storage(old) != _of_storage(new):
+        if old is None or new is None or _storage_fields(old) != _storage_fields(new):
             self.queue.add((new if new is not None else old).metadata.name)  # type: ignore[union-attr]
 
     def _claim_changed(self, old: core.PersistentVolumeClaim | None, new: core.PersistentVolumeClaim | None) -> None:
-        """A claim that is bound after its pod has a node: the scheduler may be another one."""
+        """Handle a claim that is bound after its pod is scheduled, which can happen with another scheduler."""
         if new is not None and claims.is_bound(new) and (old is None or not claims.is_bound(old)):
             for pod in self.pods.by_index("claim", meta.key(new)):
                 if pod.spec.nodeName:
                     self.queue.add(pod.spec.nodeName)
 
-    def _look_everywhere(self) -> None:
+    def _enqueue_all_nodes(self) -> None:
         for node in self.nodes.list():
             self.queue.add(node.metadata.name)
 
     def _attachment_changed(self, old: VolumeAttachment | None, new: VolumeAttachment | None) -> None:
-        about = new if new is not None else old
-        assert about is not None
-        self.queue.add(about.spec.nodeName)
+        attachment = new if new is not None else old
+        assert attachment is not None
+        self.queue.add(attachment.spec.nodeName)
         if new is None:
-            self._overdue.pop(about.metadata.name, None)
-            for node in self._refused.pop(about.spec.source.persistentVolumeName, ()):
+            self._overdue.pop(attachment.metadata.name, None)
+            for node in self._refused.pop(attachment.spec.source.persistentVolumeName, ()):
                 self.queue.add(node)
 
     async def sync(self, key: str) -> None:
         """Attach and detach the volumes of node ``key``."""
         node = self.nodes.get(key)
         users = self._users(key)
-        mounted = node.status.volumesInUse if node is not None and not _is_off(node) else ()
-        wanted = {name: volume for name, (volume, _) in users.items()}
-        others = (each for one in wanted.values() for each in self.attachments.by_index("volume", one.metadata.name))
-        actions = plan(key, wanted, [*self.attachments.by_index("node", key), *others], mounted)
+        mounted = node.status.volumesInUse if node is not None and not _is_out_of_service(node) else ()
+        desired = {name: volume for name, (volume, _) in users.items()}
+        others = (
+            attachment
+            for volume in desired.values()
+            for attachment in self.attachments.by_index("volume", volume.metadata.name)
+        )
+        actions = plan(key, desired, [*self.attachments.by_index("node", key), *others], mounted)
         if node is not None:
-            await self._tell_node(node, actions.attached)
-        for name in (*actions.detach, *self._given_up(key, node, actions.in_use)):
+            await self._update_node_status(node, actions.attached)
+        for name in (*actions.detach, *self._attachments_to_force_detach(key, node, actions.in_use)):
             try:
                 await self.client.delete(VolumeAttachment, name)
             except errors.NotFound:
@@ -180,8 +188,8 @@ class AttachmentController(Controller):
                     users[attachment_name(source.driver, source.volumeHandle, node)] = volume, pod
         return users
 
-    def _given_up(self, key: str, node: core.Node | None, in_use: Iterable[str]) -> list[str]:
-        """The attachments to delete although the node has them mounted: it has not been ready for long."""
+    def _attachments_to_force_detach(self, key: str, node: core.Node | None, in_use: Iterable[str]) -> list[str]:
+        """The attachments to delete although they are still mounted, because the node has been not ready too long."""
         late, now = [], self.env.now()
         for name in in_use:
             if node is not None and meta.condition_is(node.status.conditions, "Ready"):
@@ -192,11 +200,11 @@ class AttachmentController(Controller):
                 self.queue.add_after(key, left)
         return late
 
-    async def _tell_node(self, node: core.Node, attached: Collection[str]) -> None:
+    async def _update_node_status(self, node: core.Node, attached: Collection[str]) -> None:
         """Write the attached volumes to the node's status, where Kubernetes' kubelet looks for them."""
-        if [each.name for each in node.status.volumesAttached] != list(attached):
-            listed = [{"name": name, "devicePath": ""} for name in attached]
-            body = {"status": {"volumesAttached": listed}}
+        if [volume.name for volume in node.status.volumesAttached] != list(attached):
+            entries = [{"name": name, "devicePath": ""} for name in attached]
+            body = {"status": {"volumesAttached": entries}}
             try:
                 await self.client.patch(core.Node, node.metadata.name, body, subresource="status")
             except errors.NotFound:
@@ -205,27 +213,34 @@ class AttachmentController(Controller):
     def _report(self, users: Mapping[str, tuple[core.PersistentVolume, core.Pod]], actions: Plan) -> None:
         """Record events about the pods that wait for a volume."""
         for name, (volume, pod) in users.items():
-            about = volume.metadata.name
-            if holder := actions.refused.get(about):
-                why = f"Volume is already exclusively attached to node {holder} and can't be attached to another"
-                self.recorder.warning(pod, "FailedAttachVolume", f'Multi-Attach error for volume "{about}" {why}')
+            volume_name = volume.metadata.name
+            if holder := actions.refused.get(volume_name):
+                message = f"Volume is already exclusively attached to node {holder} and can't be attached to another"
+                self.recorder.warning(
+                    pod, "FailedAttachVolume", f'Multi-Attach error for volume "{volume_name}" {message}'
+                )
             known = self.attachments.get(name)
             if known is not None and not known.status.attached and known.status.HasField("attachError"):
-                why = f'AttachVolume.Attach failed for volume "{about}" : {known.status.attachError.message}'
-                self.recorder.warning(pod, "FailedAttachVolume", why)
+                message = f'AttachVolume.Attach failed for volume "{volume_name}" : {known.status.attachError.message}'
+                self.recorder.warning(pod, "FailedAttachVolume", message)
 
 
 def _node_with_claims(pod: core.Pod) -> list[str]:
-    """The pod's node, if the pod has claims there and has not ended."""
-    is_there = pod.spec.nodeName and claims.used_by(pod) and not meta.pod_is_finished(pod)
-    return [pod.spec.nodeName] if is_there else []
+    """The pod's node, if the pod is scheduled, uses claims and has not terminated."""
+    is_relevant = pod.spec.nodeName and claims.used_by(pod) and not meta.pod_is_finished(pod)
+    return [pod.spec.nodeName] if is_relevant else []
 
 
-def _of_storage(node: core.Node) -> tuple[object, ...]:
-    """The fields of a node that matter here. Its heartbeats do not."""
+def _storage_fields(node: core.Node) -> tuple[object, ...]:
+    """The fields of a node that affect attachments. Heartbeats are excluded."""
     ready = meta.condition_is(node.status.conditions, "Ready")
-    return [*node.status.volumesInUse], [each.name for each in node.status.volumesAttached], _is_off(node), ready
+    return (
+        [*node.status.volumesInUse],
+        [volume.name for volume in node.status.volumesAttached],
+        _is_out_of_service(node),
+        ready,
+    )
 
 
-def _is_off(node: core.Node) -> bool:
+def _is_out_of_service(node: core.Node) -> bool:
     return any(taint.key == OUT_OF_SERVICE for taint in node.spec.taints)

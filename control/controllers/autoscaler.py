@@ -1,4 +1,4 @@
-"""HorizontalPodAutoscalers: adjust replicas to what the pods use. ``decide`` is pure, on ``scaling`` and ``pacing``."""
+"""The HorizontalPodAutoscaler controller. ``decide`` is pure, and builds on ``scaling.py`` and ``pacing.py``."""
 
 import logging
 from collections.abc import Mapping, Sequence
@@ -25,7 +25,7 @@ SYNC_S = 15.0
 
 
 class Decision(NamedTuple):
-    """The replicas to have now, and the reason if that is a change; the status to report; metrics without a value."""
+    """The desired replicas, the reason for a change, the status to report, and the metrics that have no value."""
 
     replicas: int
     reason: str
@@ -38,18 +38,18 @@ def decide(
     scale: Scale,
     pods: Sequence[core.Pod],
     usage: Mapping[str, PodMetrics],
-    past: History,
+    history: History,
     now: float,
     values: Mapping[int, Values | Unmeasured] | None = None,
 ) -> Decision:
-    """Decide the replicas of a workload with this ``scale`` and these ``pods``. Adds the proposal to ``past``.
+    """Decide the replicas of a workload with this ``scale`` and these ``pods``. Adds the proposal to ``history``.
 
-    ``values``: what other programs measured, by the place of the metric in the autoscaler.
+    ``values`` holds the custom and external metrics, by their index in the autoscaler's spec.
     """
     spec, replicas = autoscaler.spec, scale.spec.replicas
     status: autoscaling.HorizontalPodAutoscalerStatus = meta.copy_of(autoscaler.status)
     status.observedGeneration, status.currentReplicas = autoscaler.metadata.generation, scale.status.replicas
-    _tell(
+    _set_condition(
         status,
         "AbleToScale",
         True,
@@ -58,7 +58,7 @@ def decide(
     )
     if replicas == 0:
         message = "scaling is disabled since the replica count of the target is zero"
-        _tell(status, "ScalingActive", False, "ScalingDisabled", message)
+        _set_condition(status, "ScalingActive", False, "ScalingDisabled", message)
         return Decision(0, "", status)
     if replicas > spec.maxReplicas:
         return Decision(spec.maxReplicas, "Current number of replicas above Spec.MaxReplicas", status)
@@ -67,8 +67,8 @@ def decide(
     proposals: list[Proposal] = []
     troubles: list[Unmeasured] = []
     del status.currentMetrics[:]
-    for place, metric in enumerate(spec.metrics):
-        measurements = (values or {}).get(place)
+    for index, metric in enumerate(spec.metrics):
+        measurements = (values or {}).get(index)
         try:
             if isinstance(measurements, Unmeasured):
                 raise measurements
@@ -80,20 +80,22 @@ def decide(
     highest = max(proposals, key=lambda proposal: proposal.replicas, default=None)
     if highest is None or (troubles and highest.replicas < replicas):
         message = f"the HPA was unable to compute the replica count: {troubles[0]}"
-        _tell(status, "ScalingActive", False, troubles[0].reason, message)
+        _set_condition(status, "ScalingActive", False, troubles[0].reason, message)
         return Decision(replicas, "", status, troubles)
     message = f"the HPA was able to successfully calculate a replica count from {highest.metric}"
-    _tell(status, "ScalingActive", True, "ValidMetricFound", message)
-    settled = settle(spec, replicas, highest.replicas, past, now)
-    past.proposals.append((now, highest.replicas))
-    _tell(status, "AbleToScale", True, settled.window, WORDS[settled.window])
-    _tell(status, "ScalingLimited", settled.limit != "DesiredWithinRange", settled.limit, WORDS[settled.limit])
+    _set_condition(status, "ScalingActive", True, "ValidMetricFound", message)
+    settled = settle(spec, replicas, highest.replicas, history, now)
+    history.proposals.append((now, highest.replicas))
+    _set_condition(status, "AbleToScale", True, settled.window, WORDS[settled.window])
+    _set_condition(status, "ScalingLimited", settled.limit != "DesiredWithinRange", settled.limit, WORDS[settled.limit])
     reason = f"{highest.metric} above target" if settled.replicas > replicas else "All metrics below target"
     return Decision(settled.replicas, reason, status, troubles)
 
 
-def _tell(status: autoscaling.HorizontalPodAutoscalerStatus, type_: str, true: bool, reason: str, message: str) -> None:
-    meta.set_condition(status.conditions, type_, "True" if true else "False", reason, message)
+def _set_condition(
+    status: autoscaling.HorizontalPodAutoscalerStatus, type_: str, is_true: bool, reason: str, message: str
+) -> None:
+    meta.set_condition(status.conditions, type_, "True" if is_true else "False", reason, message)
 
 
 class AutoscalerController(Controller):
@@ -127,10 +129,10 @@ class AutoscalerController(Controller):
             kind, scale = await self._scale_of(autoscaler)
         except errors.ApiError as err:
             message = f"the HPA controller was unable to get the target's current scale: {err.message}"
-            _tell(changed.status, "AbleToScale", False, "FailedGetScale", message)
+            _set_condition(changed.status, "AbleToScale", False, "FailedGetScale", message)
             self.recorder.warning(autoscaler, "FailedGetScale", err.message)
         else:
-            changed.status.CopyFrom(await self._follow(autoscaler, kind, scale))
+            changed.status.CopyFrom(await self._reconcile_scale(autoscaler, kind, scale))
         if changed.status != autoscaler.status:
             try:
                 await self.client.update_status(changed)
@@ -145,34 +147,37 @@ class AutoscalerController(Controller):
             raise errors.NotFound(str(err)) from err
         return kind, await self.client.get_scale(kind, target.name, autoscaler.metadata.namespace)
 
-    async def _follow(
+    async def _reconcile_scale(
         self, autoscaler: autoscaling.HorizontalPodAutoscaler, kind: type, scale: Scale
     ) -> autoscaling.HorizontalPodAutoscalerStatus:
         """Scale the target if necessary. Returns the status to report."""
         namespace, selector = autoscaler.metadata.namespace, parse_labels(scale.status.selector)
         pods = selected(self.env.informer(core.Pod), namespace, selector)
-        usage = {one.metadata.name: one for one in (await self.client.list(PodMetrics, namespace)).items}
+        usage = {
+            pod_metrics.metadata.name: pod_metrics
+            for pod_metrics in (await self.client.list(PodMetrics, namespace)).items
+        }
         values = {
-            place: await read_values(self.client, namespace, metric, scale.status.selector)
-            for place, metric in enumerate(autoscaler.spec.metrics)
+            index: await read_values(self.client, namespace, metric, scale.status.selector)
+            for index, metric in enumerate(autoscaler.spec.metrics)
             if metric.type in FOREIGN
         }
         now, before = self.env.now(), scale.spec.replicas
         # The current number counts as a first proposal, so that a new leader keeps it for the stabilization window.
-        past = self._histories.setdefault(meta.key(autoscaler), History([(now, before)]))
-        past.forget(now)
-        decision = decide(autoscaler, scale, pods, usage, past, now, values)
+        history = self._histories.setdefault(meta.key(autoscaler), History([(now, before)]))
+        history.forget(now)
+        decision = decide(autoscaler, scale, pods, usage, history, now, values)
         status = decision.status
-        for trouble in decision.troubles:
-            self.recorder.warning(autoscaler, trouble.reason, str(trouble))
+        for error in decision.troubles:
+            self.recorder.warning(autoscaler, error.reason, str(error))
         status.desiredReplicas = decision.replicas
         if decision.replicas != before:
             scale.spec.replicas = decision.replicas
             await self.client.update_scale(kind, scale)
-            past.changes.append((now, decision.replicas - before))
+            history.changes.append((now, decision.replicas - before))
             status.lastScaleTime.seconds = int(now)
             message = f"the HPA controller was able to update the target scale to {decision.replicas}"
-            _tell(status, "AbleToScale", True, "SucceededRescale", message)
+            _set_condition(status, "AbleToScale", True, "SucceededRescale", message)
             text = f"New size: {decision.replicas}; reason: {decision.reason}"
             self.recorder.normal(autoscaler, "SuccessfulRescale", text)
         return status

@@ -1,6 +1,6 @@
-"""Approve and sign the certificates of nodes, and sign what an administrator has approved.
+"""The certificate controller: approves and signs the requests of nodes, and signs those approved by an administrator.
 
-``signing`` decides. It is imported for the first request, because its libraries take 8 MB of memory.
+The decisions are in ``signing.py``, which is imported on the first request because its libraries take 8 MB of memory.
 """
 
 import logging
@@ -15,7 +15,7 @@ from protos.k8s import core_v1_pb2 as core
 log = logging.getLogger(__name__)
 
 SIGNERS = ("kubernetes.io/kube-apiserver-client", CLIENT, SERVING)
-"""Those whose certificates the cluster's CA signs: of users, and of nodes as clients and as servers."""
+"""The signer names that the cluster's CA serves: user certificates, and node client and serving certificates."""
 
 
 class CertificateController(Controller):
@@ -31,7 +31,7 @@ class CertificateController(Controller):
         self._requests.add_handler(self.enqueue_either)
 
     async def sync(self, key: str) -> None:
-        """Decide about a node's request, or sign an approved one."""
+        """Approve or deny a node's request, or sign an approved request."""
         request = self._requests.get(key)
         if request is None or request.status.certificate or request.spec.signerName not in SIGNERS:
             return
@@ -52,5 +52,5 @@ class CertificateController(Controller):
             changed.status.certificate = decision.certificate
         write = self.client.update_approval if decision.type in ("Approved", "Denied") else self.client.update_status
         await write(changed)
-        facts = {"request": key, "user": request.spec.username, "cause": decision.message}
-        log.info("%s a certificate", decision.type.lower() or "signed", extra=facts)
+        fields = {"request": key, "user": request.spec.username, "cause": decision.message}
+        log.info("%s a certificate", decision.type.lower() or "signed", extra=fields)

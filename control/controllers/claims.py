@@ -1,4 +1,4 @@
-"""PersistentVolumeClaims: bind each to a free volume, or wait until one is created. ``plan`` is pure.
+"""The PersistentVolumeClaim controller: binds each claim to a free volume, or waits for one. ``plan`` is pure.
 
 A binding is written on both sides: first the volume names the claim, so that no other claim can take it, then the claim
 names the volume.
@@ -23,7 +23,7 @@ QUIET = ("WaitForFirstConsumer", "ExternalProvisioning", "FailedBinding")
 
 @dataclass(frozen=True)
 class Plan:
-    """The claim's volume, if there is one for it; else the claim's phase, and the event that says what is missing."""
+    """The volume to bind, if there is one; otherwise the claim's phase and the event that reports what is missing."""
 
     volume: core.PersistentVolume | None = None
     phase: str = "Bound"
@@ -46,7 +46,7 @@ def plan(
         return Plan(volume)
     if delayed:
         return Plan(None, "Pending", "WaitForFirstConsumer", "waiting for first consumer to be created before binding")
-    return _missing(claim.spec.storageClassName, storage_class)
+    return _plan_without_volume(claim.spec.storageClassName, storage_class)
 
 
 def _named(claim: core.PersistentVolumeClaim, volume: core.PersistentVolume | None) -> Plan:
@@ -58,19 +58,19 @@ def _named(claim: core.PersistentVolumeClaim, volume: core.PersistentVolume | No
     return Plan(None, "Pending", "FailedBinding", f'volume "{name}" does not exist or is bound to a different claim')
 
 
-def _missing(name: str, storage_class: StorageClass | None) -> Plan:
+def _plan_without_volume(name: str, storage_class: StorageClass | None) -> Plan:
     if not name:
-        why = "no persistent volumes available for this claim and no storage class is set"
-        return Plan(None, "Pending", "FailedBinding", why)
+        message = "no persistent volumes available for this claim and no storage class is set"
+        return Plan(None, "Pending", "FailedBinding", message)
     if storage_class is None:
         return Plan(None, "Pending", "ProvisioningFailed", f'storageclass.storage.k8s.io "{name}" not found')
     if not claims.has_provisioner(storage_class):
         return Plan(None, "Pending", "FailedBinding", "no persistent volumes available for this claim")
     if storage_class.provisioner == claims.NODE_DISK and not claims.waits_for_pod(storage_class):
-        why = f"storage class {name} makes volumes on nodes: its volumeBindingMode must be WaitForFirstConsumer"
-        return Plan(None, "Pending", "ProvisioningFailed", why)
-    why = f"Waiting for a volume to be created by the provisioner '{storage_class.provisioner}' or by hand"
-    return Plan(None, "Pending", "ExternalProvisioning", why)
+        message = f"storage class {name} creates volumes on nodes: its volumeBindingMode must be WaitForFirstConsumer"
+        return Plan(None, "Pending", "ProvisioningFailed", message)
+    message = f"Waiting for a volume to be created by the provisioner '{storage_class.provisioner}' or manually"
+    return Plan(None, "Pending", "ExternalProvisioning", message)
 
 
 class ClaimController(Controller):
@@ -89,16 +89,16 @@ class ClaimController(Controller):
         env.informer(core.Pod).add_index("claim", claims.keys_used_by)
         self.claims.add_handler(self.enqueue_either)
         self.volumes.add_handler(self._volume_changed)
-        self.classes.add_handler(lambda old, new: self._look_at_pending())
+        self.classes.add_handler(lambda old, new: self._enqueue_pending())
         env.informer(core.Pod).add_handler(self._pod_changed)
 
     def _volume_changed(self, old: core.PersistentVolume | None, new: core.PersistentVolume | None) -> None:
         for volume in (old, new):
             if volume is not None and volume.spec.HasField("claimRef"):
                 self.queue.add(f"{volume.spec.claimRef.namespace}/{volume.spec.claimRef.name}")
-        self._look_at_pending()
+        self._enqueue_pending()
 
-    def _look_at_pending(self) -> None:
+    def _enqueue_pending(self) -> None:
         for claim in self.claims.by_index("pending", ""):
             self.queue.add(meta.key(claim))
 
@@ -114,10 +114,13 @@ class ClaimController(Controller):
             return
         try:
             if meta.is_deleting(claim):
-                await self._let_go(claim)
+                await self._remove_protection(claim)
             else:
                 actions = plan(
-                    claim, self._candidates(claim), self.classes.get(claim.spec.storageClassName), self._reach(claim)
+                    claim,
+                    self._candidates(claim),
+                    self.classes.get(claim.spec.storageClassName),
+                    self._reachability_check(claim),
                 )
                 await self._carry_out(claim, self._check_data_source(claim, actions))
         except errors.NotFound:
@@ -145,7 +148,7 @@ class ClaimController(Controller):
             return [*filter(None, [self.volumes.get(claim.spec.volumeName)])]
         return [*self.volumes.by_index("claim", meta.key(claim)), *self.volumes.by_index("claim", "")]
 
-    def _reach(self, claim: core.PersistentVolumeClaim) -> Callable[[core.PersistentVolume], bool]:
+    def _reachability_check(self, claim: core.PersistentVolumeClaim) -> Callable[[core.PersistentVolume], bool]:
         name = claim.metadata.annotations.get(claims.SELECTED_NODE, "")
         node = self.nodes.get(name) if name else None
         labels = dict(node.metadata.labels) if node is not None else {}
@@ -161,12 +164,12 @@ class ClaimController(Controller):
             if changed != claim:
                 changed = await self.client.update(changed)
             changed.status.accessModes[:] = actions.volume.spec.accessModes
-            if claim.status.phase != "Bound":  # later, its file system grows after the volume: the kubelet says when
+            if claim.status.phase != "Bound":  # after an expansion, the kubelet reports the file system's new size
                 changed.status.capacity["storage"].CopyFrom(actions.volume.spec.capacity["storage"])
             is_small = claims.size(changed.status.capacity) < claims.size(claim.spec.resources.requests)
             if is_small and claims.is_provisioned_elsewhere(storage_class):
-                why = "waiting for an external controller to expand this PVC"
-                self.recorder.normal(claim, "ExternalExpanding", why)
+                message = "waiting for an external controller to expand this PVC"
+                self.recorder.normal(claim, "ExternalExpanding", message)
         else:
             if actions.reason == "ExternalProvisioning" and claims.is_provisioned_elsewhere(storage_class):
                 assert storage_class is not None
@@ -174,21 +177,21 @@ class ClaimController(Controller):
                     changed.metadata.annotations[annotation] = storage_class.provisioner
                 if changed != claim:
                     changed = await self.client.update(changed)
-            tell = self.recorder.normal if actions.reason in QUIET else self.recorder.warning
-            tell(claim, actions.reason, actions.message)
+            record_event = self.recorder.normal if actions.reason in QUIET else self.recorder.warning
+            record_event(claim, actions.reason, actions.message)
         changed.status.phase = actions.phase
         if changed.status != claim.status:
             await self.client.update_status(changed)
 
     async def _reserve(self, volume: core.PersistentVolume, claim: core.PersistentVolumeClaim) -> None:
-        """Write the claim into its volume. Raises Conflict when another claim was first."""
+        """Set the volume's ``claimRef``. Raises Conflict if another claim took the volume first."""
         if volume.spec.claimRef.uid == claim.metadata.uid:
             return
         changed: core.PersistentVolume = meta.copy_of(volume)
         changed.spec.claimRef.CopyFrom(reference_to(claim))
         await self.client.update(changed)
 
-    async def _let_go(self, claim: core.PersistentVolumeClaim) -> None:
+    async def _remove_protection(self, claim: core.PersistentVolumeClaim) -> None:
         """Remove the finalizer of a deleted claim, unless a pod that is scheduled to a node still uses it."""
         for pod in self.env.informer(core.Pod).by_index("claim", meta.key(claim)):
             if pod.spec.nodeName and not meta.pod_is_finished(pod) and not claims.ownership_error(pod, claim):

@@ -1,7 +1,7 @@
-"""The decisions for a Job: run pods until enough of them have succeeded. Pure.
+"""The Job reconciler: runs pods until enough of them have succeeded. Pure.
 
-A job is decided when a rule says that it has succeeded or failed (condition SuccessCriteriaMet or FailureTarget). It is
-over (Complete or Failed) when its last pod has ended and is counted (``tracking.py``).
+A job is decided when a rule determines its success or failure (condition SuccessCriteriaMet or FailureTarget). It is
+finished (Complete or Failed) when its last pod has terminated and is counted (``tracking.py``).
 """
 
 from collections.abc import Iterable, Sequence
@@ -71,7 +71,7 @@ class Actions:
 
 
 def reconcile(job: batch.Job, pods: Iterable[core.Pod], settled: bool, now: float) -> Actions:
-    """Plan the next actions for a ``job`` that is not over.
+    """Plan the next actions for a ``job`` that has not finished.
 
     ``pods`` are those of its namespace. ``settled``: the cache shows every earlier creation and deletion. Until then,
     nothing is created or deleted.
@@ -90,9 +90,9 @@ def reconcile(job: batch.Job, pods: Iterable[core.Pod], settled: bool, now: floa
         return Actions(claimed, [*counted(job, tally), *uncounted], (), delete, status)
     predecessors = _predecessors(job, tally)
     held = {pod.metadata.uid for pod in predecessors.values()}
-    delete = _surplus(job, tally) if settled else ()
+    delete = _pods_to_delete(job, tally) if settled else ()
     free = [pod for pod in counted(job, tally) if pod.metadata.uid not in held]
-    create, wait_s = _missing(job, tally, predecessors, now) if settled and not delete else ((), None)
+    create, wait_s = _pods_to_create(job, tally, predecessors, now) if settled and not delete else ((), None)
     waits = [wait for wait in (wait_s, _deadline_left(job, now)) if wait is not None]
     return Actions(claimed, [*free, *filter(is_tracked, delete)], create, delete, status, min(waits, default=None))
 
@@ -103,12 +103,12 @@ def is_ours(job: batch.Job) -> bool:
 
 
 def finished(job: batch.Job) -> str:
-    """``Complete`` or ``Failed`` once the job is over, else ""."""
+    """``Complete`` or ``Failed`` once the job has finished, otherwise ""."""
     return next((end for end in ("Complete", "Failed") if meta.condition_is(job.status.conditions, end)), "")
 
 
 def expires_in(job: batch.Job, now: float) -> float | None:
-    """Seconds until a finished job is to be deleted, 0 or less when it is time; None if it stays."""
+    """Seconds until a finished job is to be deleted, 0 or less when it has expired; None if it has no TTL."""
     end = meta.find_condition(job.status.conditions, finished(job))
     if end is None or not job.spec.HasField("ttlSecondsAfterFinished"):
         return None
@@ -119,7 +119,7 @@ def expires_in(job: batch.Job, now: float) -> float | None:
 
 
 def decide(job: batch.Job, tally: Tally, settled: bool, now: float) -> Verdict | None:
-    """The verdict in the job's conditions, else that of the first rule that applies; None while the job goes on."""
+    """The verdict in the job's conditions, or else that of the first matching rule; None while the job is undecided."""
     spec = job.spec
     if (known := decided(job)) is not None:
         return Verdict(known.type, known.reason, known.message)
@@ -169,9 +169,9 @@ def _is_met(rule: batch.SuccessPolicyRule, completed: indexes.Indexes) -> bool:
     """
     if not rule.HasField("succeededIndexes"):
         return bool(completed) and indexes.count(completed) >= rule.succeededCount
-    wanted = indexes.parse(rule.succeededIndexes, INDEXES_MAX)
-    enough = rule.succeededCount if rule.HasField("succeededCount") else indexes.count(wanted)
-    return bool(completed) and indexes.common(wanted, completed) >= enough
+    required = indexes.parse(rule.succeededIndexes, INDEXES_MAX)
+    enough = rule.succeededCount if rule.HasField("succeededCount") else indexes.count(required)
+    return bool(completed) and indexes.common(required, completed) >= enough
 
 
 # -- pods --------------------------------------------------------------------------------------------------------
@@ -186,8 +186,8 @@ def _wanted(job: batch.Job, tally: Tally) -> int:
     return max(0, min(job.spec.parallelism, job.spec.completions - tally.succeeded_total))
 
 
-def _surplus(job: batch.Job, tally: Tally) -> Sequence[core.Pod]:
-    """Active pods to delete: those that cannot count, and of the others the surplus that is cheapest to lose."""
+def _pods_to_delete(job: batch.Job, tally: Tally) -> Sequence[core.Pod]:
+    """Active pods to delete: those that cannot be counted, then the surplus pods that are cheapest to lose."""
     useful: list[core.Pod] = []
     useless: list[core.Pod] = []
     seen: set[int] = set()
@@ -198,30 +198,30 @@ def _surplus(job: batch.Job, tally: Tally) -> Sequence[core.Pod]:
     return [*useless, *useful[_wanted(job, tally) :]][:BURST]
 
 
-def _missing(
+def _pods_to_create(
     job: batch.Job, tally: Tally, predecessors: dict[int, core.Pod], now: float
 ) -> tuple[Sequence[core.Pod], float | None]:
     """The pods to create now, and the seconds until others may replace failed ones (None: none wait)."""
-    ending = tally.ending if awaits_end(job) else ()
-    lacking = min(_wanted(job, tally) - len(tally.active) - len(ending), BURST)
-    if lacking <= 0:
+    terminating = tally.ending if awaits_end(job) else ()
+    missing = min(_wanted(job, tally) - len(tally.active) - len(terminating), BURST)
+    if missing <= 0:
         return (), None
     if not job.spec.HasField("backoffLimitPerIndex") and (wait_s := backoff_left(tally.pods, now)):
         return (), wait_s
     if not is_indexed(job):
-        return [new_pod(job)] * lacking, None
-    taken = indexes.single(indexes_of([*tally.active, *ending]))
+        return [new_pod(job)] * missing, None
+    taken = indexes.single(indexes_of([*tally.active, *terminating]))
     done = indexes.merge((*tally.completed_indexes, *tally.failed_indexes, *taken))
     waits = {index: backoff_left_of_index(pod, now) for index, pod in predecessors.items()}
     ready = (index for index in indexes.missing(done, job.spec.completions) if not waits.get(index))
-    create = [new_pod(job, index, predecessors.get(index)) for index in islice(ready, lacking)]
+    create = [new_pod(job, index, predecessors.get(index)) for index in islice(ready, missing)]
     return create, min(filter(None, waits.values()), default=None)
 
 
 def _predecessors(job: batch.Job, tally: Tally) -> dict[int, core.Pod]:
     """The last failed pod of each index that waits for a new pod, if the job has a back-off limit per index.
 
-    The failed pod is kept until then, because its annotations say how often the index has failed.
+    The failed pod is kept until then, because its annotations record how often the index has failed.
     """
     if not job.spec.HasField("backoffLimitPerIndex"):
         return {}

@@ -4,8 +4,8 @@ A controller is level-triggered. ``sync(key)`` only means that something about a
 current state and does what is missing. It may be called at any time and any number of times, but never twice at once
 for the same key.
 
-All controllers share one event loop, so a failure must not spread from the object that caused it: exceptions of
-``sync`` and of handlers are logged, and a step that computes for too long is ended (``control.client.turns``).
+All controllers share one event loop, so a failure must not spread beyond the object that caused it: exceptions from
+``sync`` and from handlers are logged, and a step that uses too much CPU time is aborted (``control.client.turns``).
 """
 
 import asyncio
@@ -39,7 +39,7 @@ RETRIES_BEFORE_WARNING = 5
 
 
 class Environment:
-    """The things that all controllers of a process share: client, informers (one per kind), event recorder, clock."""
+    """What all controllers of a process share: the client, one informer per kind, the event recorder and the clock."""
 
     def __init__(self, client: Client, component: str = "controllers", now: Callable[[], float] = time.time) -> None:
         self.client = client
@@ -61,7 +61,7 @@ class Environment:
         return self._informers[cls]
 
     def forget(self, cls: type[Message]) -> None:
-        """End the informer of a kind that no longer exists."""
+        """Stop the informer of a kind that no longer exists."""
         self._informers.pop(cls)
         if task := self._running.pop(cls, None):
             task.cancel()
@@ -93,7 +93,7 @@ class Environment:
                 self._start(tasks, cls)
 
     def _clock_jumped(self) -> None:
-        """Let controllers compute their delays again, such as that until the next run of a CronJob."""
+        """Have controllers recompute their delays, such as the time until the next run of a CronJob."""
         for queue in self.queues:
             queue.flush_delayed()
 
@@ -104,7 +104,7 @@ class Environment:
 
 
 class Controller(ABC):
-    """Base of all controllers: subclasses set ``name``, subscribe in ``__init__`` and write ``sync``."""
+    """Base of all controllers: subclasses set ``name``, subscribe in ``__init__`` and implement ``sync``."""
 
     name = "controller"
     workers = WORKERS
@@ -127,16 +127,22 @@ class Controller(ABC):
             await self.client.update(changed)
 
     async def write_owners(self, obj: Any, owners: Iterable[OwnerReference], finalizers: Iterable[str] = ()) -> None:
-        """Write the owner references, but only over the version we have read: another controller may adopt the object
+        """Write the owner references, conditional on the resource version: another controller may adopt the object
         first.
 
         ``finalizers`` are added to those of the object.
         """
-        held = list(dict.fromkeys([*obj.metadata.finalizers, *finalizers]))
+        all_finalizers = list(dict.fromkeys([*obj.metadata.finalizers, *finalizers]))
         version = obj.metadata.resourceVersion
-        owned = {"ownerReferences": [encode(owner) for owner in owners], "finalizers": held, "resourceVersion": version}
+        metadata = {
+            "ownerReferences": [encode(owner) for owner in owners],
+            "finalizers": all_finalizers,
+            "resourceVersion": version,
+        }
         try:
-            await self.client.patch(type(obj), obj.metadata.name, {"metadata": owned}, namespace=obj.metadata.namespace)
+            await self.client.patch(
+                type(obj), obj.metadata.name, {"metadata": metadata}, namespace=obj.metadata.namespace
+            )
         except errors.NotFound:
             log.debug("object was deleted before its owners were written", extra={"object": meta.describe(obj)})
 
@@ -160,7 +166,7 @@ class Controller(ABC):
                 self.queue.forget(key)
             except errors.ApiError as err:
                 self._retry(key, err)
-            except ValueError as err:  # a field that validation has let through
+            except ValueError as err:  # an invalid field that validation accepted
                 self._retry(key, errors.Invalid(str(err)))
             except Exception as err:  # a bug that this object triggers
                 log.exception("unexpected error in sync, will retry", extra={"controller": self.name, "key": key})

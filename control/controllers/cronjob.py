@@ -1,4 +1,4 @@
-"""CronJobs: the loop around ``schedule.reconcile``."""
+"""The CronJob controller: the control loop around ``schedule.py``."""
 
 import logging
 from collections import deque
@@ -42,17 +42,17 @@ class CronJobController(Controller):
             return
         actions = reconcile(owner, await self._jobs_of(owner), self.env.now(), self._deleted)
         try:
-            await self._act(owner, actions)
+            await self._apply(owner, actions)
         except errors.NotFound:
             log.debug("cron job is gone", extra={"cronjob": key})
             return
-        for news in actions.news:
-            self.recorder.record(reference_to(owner), *news)
+        for event in actions.news:
+            self.recorder.record(reference_to(owner), *event)
         if actions.look_again_s is not None:
             self.queue.add_after(key, actions.look_again_s)
 
     async def _jobs_of(self, owner: batch.CronJob) -> list[batch.Job]:
-        """The jobs that ``owner`` controls. An active job that the informer lacks is read, since it may be behind."""
+        """The jobs that ``owner`` controls. An active job missing from the cache is fetched: the cache may be stale."""
         jobs = controlled(self.jobs, owner)
         known = {job.metadata.uid for job in jobs}
         for reference in (reference for reference in owner.status.active if reference.uid not in known):
@@ -67,7 +67,7 @@ class CronJobController(Controller):
                 jobs = [*jobs, job]
         return jobs
 
-    async def _act(self, owner: batch.CronJob, actions: Actions) -> None:
+    async def _apply(self, owner: batch.CronJob, actions: Actions) -> None:
         for job in actions.delete:
             await self._delete(owner, job)
         if actions.create is not None:

@@ -1,8 +1,8 @@
-"""The decisions for a DaemonSet: one pod on each node that fits. Pure.
+"""The DaemonSet reconciler: one pod on each eligible node. Pure.
 
-``reconcile`` reads all nodes and the pods on them. First it gives each node the pod that it should have, and removes
-pods that should not be there. Only when nothing of that is left to do, it replaces pods of earlier templates: within
-maxUnavailable, or within maxSurge by starting the new pod next to the old one.
+``reconcile`` reads all nodes and the pods on them. It first creates missing pods and deletes pods that should not be
+there. Only when none of those remain does it replace pods of earlier templates: within maxUnavailable, or within
+maxSurge by starting the new pod next to the old one.
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -26,17 +26,17 @@ TOLERATED = (
 )
 """Taints that the pods of a DaemonSet always tolerate."""
 NO_NETWORK = ("node.kubernetes.io/network-unavailable", "NoSchedule")
-"""Tolerated, too, by pods that use the host's network."""
+"""Also tolerated by pods that use the host network."""
 
 BURST = 250
-"""Most pods created, and most deleted, in one round."""
+"""The maximum number of pods created, and of pods deleted, in one sync."""
 
 BACKOFF_S, BACKOFF_MAX_S = 1.0, 900.0
 
 
 @dataclass(frozen=True)
 class Actions:
-    """The actions for one DaemonSet. ``failed``: the pods in ``delete`` whose containers have ended."""
+    """The actions for one DaemonSet. ``failed``: the pods in ``delete`` whose containers have terminated."""
 
     claim: Claim
     create: tuple[core.Pod, ...] = ()
@@ -48,14 +48,14 @@ class Actions:
 
 @dataclass
 class Place:
-    """One node. ``wanted``: it should have a pod. ``suffered``: a pod that is there may stay.
+    """One node. ``should_run``: it should have a pod. ``may_continue``: an existing pod may keep running.
 
     ``pods``: its pods, oldest first, including those being deleted.
     """
 
     name: str
-    wanted: bool
-    suffered: bool
+    should_run: bool
+    may_continue: bool
     pods: list[core.Pod] = field(default_factory=list)
 
     @property
@@ -65,9 +65,9 @@ class Place:
 
 
 class Backoff:
-    """When a node's failed pod may be replaced: at once, then after 1, 2, 4... seconds, at most 15 minutes.
+    """When a node's failed pod may be replaced: immediately, then after 1, 2, 4... seconds, at most 15 minutes.
 
-    The delay starts over on a node without failures for twice the longest delay.
+    The delay is reset on a node that has had no failure for twice the longest delay.
     """
 
     def __init__(self) -> None:
@@ -97,7 +97,7 @@ def reconcile(
     """Plan the next actions for ``owner``.
 
     Args:
-        mark: the label value of pods made from its current template.
+        mark: the revision hash label of pods created from its current template.
         pods: the pods of its namespace.
         settled: the cache shows every earlier creation and deletion. Until then, nothing is created or deleted.
         held_s: how long the failed pod of a node must not be replaced yet, seconds.
@@ -108,12 +108,12 @@ def reconcile(
     status, look_again_s = _status(owner, places, measure)
     if not settled or meta.is_deleting(owner):
         return Actions(claimed, status=status, look_again_s=look_again_s)
-    failed = [pod for place in places if place.suffered for pod in place.live if meta.pod_is_finished(pod)]
+    failed = [pod for place in places if place.may_continue for pod in place.live if meta.pod_is_finished(pod)]
     held = {node_of(pod): held_s(node_of(pod)) for pod in failed}
     due = [pod for pod in failed if held[node_of(pod)] <= 0]
-    create, delete = _fill(places, measure, _surge(owner, places) > 0)
+    create, delete = _sync_nodes(places, measure, _surge(owner, places) > 0)
     if not create and not delete and not due and owner.spec.updateStrategy.type != "OnDelete":
-        create, delete = _renew(owner, places, measure)
+        create, delete = _rolling_update(owner, places, measure)
     waits = [wait for wait in (look_again_s, *held.values()) if wait is not None and wait > 0]
     new_pods = tuple(pod_for(owner, mark, name) for name in create[:BURST])
     gone = tuple([*due, *delete][:BURST])
@@ -126,22 +126,22 @@ def reconcile(
 def survey(owner: apps.DaemonSet, nodes: Iterable[core.Node], mine: Iterable[core.Pod]) -> list[Place]:
     """Every node with its pods, and also nodes that no longer exist but are named by a pod."""
     example = core.Pod(spec=owner.spec.template.spec)
-    _tolerate(example.spec)
-    places = {node.metadata.name: _place(example, node) for node in nodes}
+    _add_tolerations(example.spec)
+    places = {node.metadata.name: _assess_node(example, node) for node in nodes}
     for pod in sorted(mine, key=lambda p: (not p.spec.nodeName, p.metadata.creationTimestamp.seconds, p.metadata.name)):
         name = node_of(pod)
-        if name not in places:  # the node is gone: podgc.py deletes pods that ran there, we delete the others
-            places[name] = Place(name, wanted=False, suffered=bool(pod.spec.nodeName))
+        if name not in places:  # the node is gone: podgc.py deletes the pods that ran there, this controller the rest
+            places[name] = Place(name, should_run=False, may_continue=bool(pod.spec.nodeName))
         places[name].pods.append(pod)
     return list(places.values())
 
 
-def _place(example: core.Pod, node: core.Node) -> Place:
-    name, asked = node.metadata.name, example.spec.nodeName
-    if asked not in ("", name) or not required_fits(example, node.metadata.labels, name):
-        return Place(name, wanted=False, suffered=False)
+def _assess_node(example: core.Pod, node: core.Node) -> Place:
+    name, requested = node.metadata.name, example.spec.nodeName
+    if requested not in ("", name) or not required_fits(example, node.metadata.labels, name):
+        return Place(name, should_run=False, may_continue=False)
     refused = untolerated(node.spec.taints, example.spec.tolerations, ("NoSchedule", "NoExecute"))
-    return Place(name, wanted=not refused, suffered=all(taint.effect != "NoExecute" for taint in refused))
+    return Place(name, should_run=not refused, may_continue=all(taint.effect != "NoExecute" for taint in refused))
 
 
 def node_of(pod: core.Pod) -> str:
@@ -157,38 +157,38 @@ def pod_for(owner: apps.DaemonSet, mark: str, node: str) -> core.Pod:
     """The pod for ``node``. The scheduler binds it there, and checks that it fits."""
     pod = pod_from(owner, owner.spec.template)
     pod.metadata.labels[HASH_LABEL] = mark
-    _tolerate(pod.spec)
+    _add_tolerations(pod.spec)
     required = pod.spec.affinity.nodeAffinity.requiredDuringSchedulingIgnoredDuringExecution
     del required.nodeSelectorTerms[:]
     required.nodeSelectorTerms.add().matchFields.add(key="metadata.name", operator="In", values=[node])
     return pod
 
 
-def _tolerate(spec: core.PodSpec) -> None:
-    wanted = [*TOLERATED, *([NO_NETWORK] if spec.hostNetwork else [])]
-    kept = [each for each in spec.tolerations if (each.key, each.effect) not in wanted]
+def _add_tolerations(spec: core.PodSpec) -> None:
+    required = [*TOLERATED, *([NO_NETWORK] if spec.hostNetwork else [])]
+    others = [toleration for toleration in spec.tolerations if (toleration.key, toleration.effect) not in required]
     del spec.tolerations[:]
-    spec.tolerations.extend(kept)
-    for key, effect in wanted:
+    spec.tolerations.extend(others)
+    for key, effect in required:
         spec.tolerations.add(key=key, operator="Exists", effect=effect)
 
 
 # -- pods --------------------------------------------------------------------------------------------------------
 
 
-def _fill(places: Iterable[Place], measure: Measure, surging: bool) -> tuple[list[str], list[core.Pod]]:
-    """Names of nodes that lack a pod, and pods to delete because they should not be there or are one too many."""
+def _sync_nodes(places: Iterable[Place], measure: Measure, surging: bool) -> tuple[list[str], list[core.Pod]]:
+    """The names of nodes that lack a pod, and the pods to delete because they are misscheduled or duplicates."""
     create: list[str] = []
     delete: list[core.Pod] = []
     for place in places:
-        if not place.suffered:
+        if not place.may_continue:
             delete += place.live
             continue
-        if place.wanted and not (place.live if surging else place.pods):
+        if place.should_run and not (place.live if surging else place.pods):
             create.append(place.name)
         running = [pod for pod in place.live if not meta.pod_is_finished(pod)]
-        kept = _pair(running, measure) if surging else running[:1]
-        delete += [pod for pod in running if pod not in kept]
+        retained = _pair(running, measure) if surging else running[:1]
+        delete += [pod for pod in running if pod not in retained]
     return create, delete
 
 
@@ -203,23 +203,25 @@ def _pair(running: Sequence[core.Pod], measure: Measure) -> list[core.Pod]:
 
 def _surge(owner: apps.DaemonSet, places: Iterable[Place]) -> int:
     """How many nodes may have a new pod beside the old one."""
-    wanted = sum(place.wanted for place in places)
-    return share(owner.spec.updateStrategy.rollingUpdate.maxSurge, wanted)
+    desired = sum(place.should_run for place in places)
+    return share(owner.spec.updateStrategy.rollingUpdate.maxSurge, desired)
 
 
-def _renew(owner: apps.DaemonSet, places: Sequence[Place], measure: Measure) -> tuple[list[str], list[core.Pod]]:
-    """Replace pods of earlier templates: those that are not available at once, others as far as the bounds allow."""
-    wanted = [place for place in places if place.wanted]
-    old = [place for place in wanted if place.live and not any(measure.is_current(pod) for pod in place.live)]
+def _rolling_update(
+    owner: apps.DaemonSet, places: Sequence[Place], measure: Measure
+) -> tuple[list[str], list[core.Pod]]:
+    """Replace pods of earlier templates: unavailable ones immediately, the others as far as the limits allow."""
+    eligible = [place for place in places if place.should_run]
+    old = [place for place in eligible if place.live and not any(measure.is_current(pod) for pod in place.live)]
     serving = [place for place in old if any(measure.is_available(pod) for pod in place.live)]
     broken = [place for place in old if place not in serving]
     surge = _surge(owner, places)
     if surge:
-        under_way = sum(len(place.live) > 1 for place in wanted)
-        return [place.name for place in [*broken, *serving[: max(0, surge - under_way)]]], []
-    missing = sum(not any(measure.is_available(pod) for pod in place.live) for place in wanted)
-    most = max(1, share(owner.spec.updateStrategy.rollingUpdate.maxUnavailable, len(wanted)))
-    return [], [pod for place in [*broken, *serving[: max(0, most - missing)]] for pod in place.live]
+        in_progress = sum(len(place.live) > 1 for place in eligible)
+        return [place.name for place in [*broken, *serving[: max(0, surge - in_progress)]]], []
+    missing = sum(not any(measure.is_available(pod) for pod in place.live) for place in eligible)
+    max_unavailable = max(1, share(owner.spec.updateStrategy.rollingUpdate.maxUnavailable, len(eligible)))
+    return [], [pod for place in [*broken, *serving[: max(0, max_unavailable - missing)]] for pod in place.live]
 
 
 # -- status ------------------------------------------------------------------------------------------------------
@@ -229,18 +231,18 @@ def _status(
     owner: apps.DaemonSet, places: Sequence[Place], measure: Measure
 ) -> tuple[apps.DaemonSetStatus, float | None]:
     """The status, and in how many seconds the next ready pod becomes available (None: none will)."""
-    wanted = sum(place.wanted for place in places)
-    first = [place.pods[0] for place in places if place.wanted and place.pods]
+    desired = sum(place.should_run for place in places)
+    first = [place.pods[0] for place in places if place.should_run and place.pods]
     waits = [wait for pod in first if (wait := measure.wait_s(pod)) is not None]
     available = sum(wait <= 0 for wait in waits)
     status = apps.DaemonSetStatus(
         observedGeneration=owner.metadata.generation,
-        desiredNumberScheduled=wanted,
+        desiredNumberScheduled=desired,
         currentNumberScheduled=len(first),
-        numberMisscheduled=sum(not place.wanted and bool(place.pods) for place in places),
+        numberMisscheduled=sum(not place.should_run and bool(place.pods) for place in places),
         numberReady=len(waits),
         updatedNumberScheduled=sum(map(measure.is_current, first)),
         numberAvailable=available,
-        numberUnavailable=wanted - available,
+        numberUnavailable=desired - available,
     )
     return status, min((wait for wait in waits if wait > 0), default=None)

@@ -1,4 +1,4 @@
-"""DaemonSets: the loop around ``daemons.reconcile``."""
+"""The DaemonSet controller: the control loop around ``daemons.py``."""
 
 import logging
 
@@ -14,7 +14,7 @@ log = logging.getLogger(__name__)
 
 
 class DaemonSets(RevisionedOwner):
-    """Keeps a pod of every DaemonSet on each node that fits."""
+    """Keeps a pod of every DaemonSet on each eligible node."""
 
     name = "daemonset"
     kind = apps.DaemonSet
@@ -27,7 +27,7 @@ class DaemonSets(RevisionedOwner):
 
     def _node_changed(self, old: core.Node | None, new: core.Node | None) -> None:
         """Queue all DaemonSets when the labels or taints of a node change. Heartbeats change neither."""
-        if old is None or new is None or _offer(old) != _offer(new):
+        if old is None or new is None or _scheduling_fields(old) != _scheduling_fields(new):
             for owner in self.owners.list():
                 self.queue.add(meta.key(owner))
 
@@ -37,11 +37,11 @@ class DaemonSets(RevisionedOwner):
         if owner is None or meta.is_deleting(owner):
             return
         history = await self.history(owner)
-        mark, now = history.present.metadata.labels[HASH_LABEL], self.env.now()
+        revision_hash, now = history.present.metadata.labels[HASH_LABEL], self.env.now()
         pods = self.pods_for(owner)
         actions = reconcile(
             owner,
-            mark,
+            revision_hash,
             self.nodes.list(),
             pods,
             self.settled(key),
@@ -49,7 +49,7 @@ class DaemonSets(RevisionedOwner):
             lambda node: self.backoff.wait_s(f"{owner.metadata.uid}/{node}", now),
         )
         try:
-            await self._act(owner, actions)
+            await self._apply(owner, actions)
         finally:
             await self.report(owner, actions.status)
         used = {pod.metadata.labels.get(HASH_LABEL) for pod in actions.claim.mine}
@@ -57,7 +57,7 @@ class DaemonSets(RevisionedOwner):
         if actions.look_again_s is not None:
             self.queue.add_after(key, actions.look_again_s)
 
-    async def _act(self, owner: apps.DaemonSet, actions: Actions) -> None:
+    async def _apply(self, owner: apps.DaemonSet, actions: Actions) -> None:
         await self.claim(owner, actions.claim)
         for pod in actions.failed:
             self.backoff.replaced(f"{owner.metadata.uid}/{node_of(pod)}", self.env.now())
@@ -66,6 +66,6 @@ class DaemonSets(RevisionedOwner):
         await self.change(owner, actions.create, actions.delete)
 
 
-def _offer(node: core.Node) -> tuple[dict[str, str], list[core.Taint]]:
+def _scheduling_fields(node: core.Node) -> tuple[dict[str, str], list[core.Taint]]:
     """The labels and taints of a node, which decide whether a pod fits."""
     return dict(node.metadata.labels), list(node.spec.taints)

@@ -1,4 +1,4 @@
-"""Deployments: the loop around ``rollout.reconcile``."""
+"""The Deployment controller: the control loop around ``rollout.py``."""
 
 import logging
 
@@ -14,7 +14,7 @@ log = logging.getLogger(__name__)
 
 
 class DeploymentController(Controller):
-    """Keeps the ReplicaSets of every Deployment."""
+    """Manages the ReplicaSets of every Deployment."""
 
     name = "deployment"
 
@@ -22,7 +22,7 @@ class DeploymentController(Controller):
         super().__init__(env)
         self.deployments = env.informer(apps.Deployment)
         self.sets = env.informer(apps.ReplicaSet)
-        self._selecting = Selecting(self.deployments, lambda deployment: from_message(deployment.spec.selector))
+        self._selectors = Selecting(self.deployments, lambda deployment: from_message(deployment.spec.selector))
         self.deployments.add_handler(self.enqueue_either)
         self.sets.add_handler(self._set_changed)
 
@@ -32,7 +32,7 @@ class DeploymentController(Controller):
                 continue
             controller = meta.controller_of(rs)
             if controller is None:
-                for key in sorted(self._selecting.keys(rs)):
+                for key in sorted(self._selectors.keys(rs)):
                     self.queue.add(key)
             elif controller.kind == "Deployment":
                 self.queue.add(f"{rs.metadata.namespace}/{controller.name}")
@@ -50,13 +50,13 @@ class DeploymentController(Controller):
         owned = controlled(self.sets, deployment)
         actions = reconcile(deployment, owned, self.env.now())
         try:
-            await self._act(deployment, actions)
+            await self._apply(deployment, actions)
         except errors.NotFound:
             log.debug("deployment or replica set was deleted meanwhile", extra={"deployment": key})
         if actions.look_again_s is not None:
             self.queue.add_after(key, actions.look_again_s + 0.1)
 
-    async def _act(self, deployment: apps.Deployment, actions: Actions) -> None:
+    async def _apply(self, deployment: apps.Deployment, actions: Actions) -> None:
         if actions.create is not None:
             await self._create(deployment, actions.create)
         if actions.revise is not None:
@@ -78,13 +78,13 @@ class DeploymentController(Controller):
         try:
             await self.client.create(rs)
         except errors.AlreadyExists:
-            await self._name_taken(deployment, rs)
+            await self._handle_name_conflict(deployment, rs)
             return
         message = f"Scaled up replica set {rs.metadata.name} from 0 to {rs.spec.replicas}"
         self.recorder.normal(deployment, "ScalingReplicaSet", message)
 
-    async def _name_taken(self, deployment: apps.Deployment, rs: apps.ReplicaSet) -> None:
-        """Handle a taken name: if the ReplicaSet is ours, the cache was behind; else a collision changes the name."""
+    async def _handle_name_conflict(self, deployment: apps.Deployment, rs: apps.ReplicaSet) -> None:
+        """Handle a name conflict: a stale cache if it is the deployment's own ReplicaSet, else a hash collision."""
         existing = await self.client.get(apps.ReplicaSet, rs.metadata.name, namespace=rs.metadata.namespace)
         if not meta.is_controlled_by(existing, deployment) or newest(deployment, [existing]) is None:
             changed: apps.Deployment = meta.copy_of(deployment)
@@ -98,6 +98,6 @@ class DeploymentController(Controller):
         await self.client.update(changed)
         if replicas == before:
             return
-        way = "up" if replicas > before else "down"
-        message = f"Scaled {way} replica set {rs.metadata.name} from {before} to {replicas}"
+        direction = "up" if replicas > before else "down"
+        message = f"Scaled {direction} replica set {rs.metadata.name} from {before} to {replicas}"
         self.recorder.normal(deployment, "ScalingReplicaSet", message)

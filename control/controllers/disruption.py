@@ -1,4 +1,4 @@
-"""PodDisruptionBudgets: how many of their pods may be evicted now. ``assess`` is pure; each eviction uses up one."""
+"""The disruption controller: computes how many pods each PodDisruptionBudget allows to evict. ``assess`` is pure."""
 
 import logging
 from collections.abc import Callable, Sequence
@@ -36,7 +36,7 @@ ScaleOf = Callable[[core.Pod], Scale | None]
 
 
 class Unscaled(Exception):
-    """A pod's controller has no number of replicas, which a percentage needs."""
+    """A pod's controller has no replica count, which a percentage needs."""
 
 
 def assess(
@@ -44,22 +44,22 @@ def assess(
 ) -> tuple[policy.PodDisruptionBudgetStatus, float | None]:
     """The status for the budget's ``pods``, and the seconds until an evicted pod that was not deleted counts again.
 
-    ``scale_of`` returns None for a pod without a controller, which is not counted as expected. Raises Unscaled.
+    ``scale_of`` returns None for a pod without a controller, which is not counted as expected. Raises NoScaleError.
     """
     expected, desired = _wanted(budget.spec, pods, scale_of)
     status = policy.PodDisruptionBudgetStatus(
         observedGeneration=budget.metadata.generation, expectedPods=expected, desiredHealthy=desired
     )
-    here = [pod for pod in pods if not meta.is_deleting(pod)]
-    for pod in here:
+    live = [pod for pod in pods if not meta.is_deleting(pod)]
+    for pod in live:
         evicted = budget.status.disruptedPods.get(pod.metadata.name)
         if evicted is not None and evicted.seconds + DELETION_S > now:
             status.disruptedPods[pod.metadata.name].CopyFrom(evicted)
-    status.currentHealthy = sum(meta.pod_is_ready(p) for p in here if p.metadata.name not in status.disruptedPods)
+    status.currentHealthy = sum(meta.pod_is_ready(p) for p in live if p.metadata.name not in status.disruptedPods)
     status.disruptionsAllowed = max(0, status.currentHealthy - desired) if expected else 0
     status.conditions.extend(budget.status.conditions)
     allowed = status.disruptionsAllowed > 0
-    _tell(status, allowed, "SufficientPods" if allowed else "InsufficientPods")
+    _set_condition(status, allowed, "SufficientPods" if allowed else "InsufficientPods")
     return status, min((at.seconds + DELETION_S - now for at in status.disruptedPods.values()), default=None)
 
 
@@ -79,7 +79,7 @@ def _is_number(spec: policy.PodDisruptionBudgetSpec) -> bool:
     return spec.HasField("minAvailable") and spec.minAvailable.type == 0
 
 
-def _tell(status: policy.PodDisruptionBudgetStatus, allowed: bool, reason: str, message: str = "") -> None:
+def _set_condition(status: policy.PodDisruptionBudgetStatus, allowed: bool, reason: str, message: str = "") -> None:
     meta.set_condition(status.conditions, "DisruptionAllowed", "True" if allowed else "False", reason, message)
     for condition in status.conditions:
         condition.observedGeneration = status.observedGeneration
@@ -113,14 +113,14 @@ class DisruptionController(Controller):
         pods = selected(self.env.informer(core.Pod), budget.metadata.namespace, budget_selector(budget))
         changed: policy.PodDisruptionBudget = meta.copy_of(budget)
         try:
-            status, again_s = assess(budget, pods, self._scale_of, self.env.now())
+            status, requeue_after_s = assess(budget, pods, self._scale_of, self.env.now())
             changed.status.CopyFrom(status)
         except Unscaled as err:
-            again_s = None
+            requeue_after_s = None
             changed.status.disruptionsAllowed = 0
-            _tell(changed.status, False, "SyncFailed", str(err))
-        if again_s is not None:
-            self.queue.add_after(key, again_s)
+            _set_condition(changed.status, False, "SyncFailed", str(err))
+        if requeue_after_s is not None:
+            self.queue.add_after(key, requeue_after_s)
         if changed.status != budget.status:
             if not _is_number(budget.spec) and any(meta.controller_of(pod) is None for pod in pods):
                 self.recorder.warning(budget, "UnmanagedPods", UNMANAGED)

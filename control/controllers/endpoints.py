@@ -1,4 +1,4 @@
-"""The Endpoints object of each service: the addresses of all pods that serve it. ``desired_subsets`` is pure."""
+"""The Endpoints controller: lists the addresses of the pods that back each service. ``desired_subsets`` is pure."""
 
 import logging
 from collections.abc import Iterable
@@ -15,7 +15,7 @@ log = logging.getLogger(__name__)
 
 HEADLESS = "service.kubernetes.io/headless"
 MANAGED_BY, MANAGER = "endpoints.kubernetes.io/managed-by", "endpoint-controller"
-"""The label of Endpoints that this controller made. Others belong to the user."""
+"""The label of Endpoints that this controller created. Others belong to the user."""
 
 
 def desired_subsets(service: core.Service, pods: Iterable[core.Pod]) -> list[core.EndpointSubset]:
@@ -33,8 +33,8 @@ def desired_subsets(service: core.Service, pods: Iterable[core.Pod]) -> list[cor
 def _subset(service: core.Service, ports: Ports, pods: list[core.Pod]) -> core.EndpointSubset:
     subset = core.EndpointSubset()
     for pod in sorted(pods, key=lambda p: (p.status.podIP, p.metadata.uid)):
-        up = service.spec.publishNotReadyAddresses or meta.pod_is_ready(pod)
-        address = (subset.addresses if up else subset.notReadyAddresses).add(ip=pod.status.podIP)
+        ready = service.spec.publishNotReadyAddresses or meta.pod_is_ready(pod)
+        address = (subset.addresses if ready else subset.notReadyAddresses).add(ip=pod.status.podIP)
         if pod.spec.nodeName:
             address.nodeName = pod.spec.nodeName
         if pod.spec.hostname and pod.spec.subdomain == service.metadata.name:
@@ -64,7 +64,7 @@ def desired_endpoints(service: core.Service, pods: Iterable[core.Pod]) -> core.E
 class EndpointsController(Controller):
     """Keeps one Endpoints object per service with a selector; removes it with the service.
 
-    Endpoints that a user made are removed with their service, too, but stay if there never was one.
+    Endpoints that a user created are also removed with their service, but stay if there never was one.
     """
 
     name = "endpoints"
@@ -75,7 +75,7 @@ class EndpointsController(Controller):
         self.pods = env.informer(core.Pod)
         self.endpoints = env.informer(core.Endpoints)
         self._deleted: set[str] = set()
-        """The keys of services that were deleted, until their Endpoints are."""
+        """The keys of deleted services whose Endpoints still exist."""
         self.services.add_handler(self._service_changed)
         self.endpoints.add_handler(self.enqueue_either)
         self.pods.add_handler(env.services_of_pods(self.queue.add))

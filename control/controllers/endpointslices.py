@@ -1,4 +1,4 @@
-"""The EndpointSlices of each service: the pods that serve it, at most a hundred per slice.
+"""The EndpointSlice controller: lists the pods that back each service, at most a hundred per slice.
 
 A changed pod rewrites one slice, not the whole list. ``plan_slices`` is pure. It leaves endpoints in the slices they
 are in, so one pod's change costs one write (Kubernetes' EndpointSlice controller, KEP-752).
@@ -26,8 +26,8 @@ HEADLESS = "service.kubernetes.io/headless"
 ZONE = "topology.kubernetes.io/zone"
 ENDPOINTS_MAX = 100
 CLOSE = ("PreferClose", "PreferSameZone", "PreferSameNode")
-"""Values of ``spec.trafficDistribution`` with which proxies prefer pods in their own zone, the last one also those on
-their own node."""
+"""Values of ``spec.trafficDistribution`` with which proxies prefer pods in their own zone. With the last one, they also
+prefer pods on their own node."""
 
 
 @dataclass
@@ -41,11 +41,11 @@ class Plan:
 
 def endpoint_of(service: core.Service, pod: core.Pod, zone: str = "") -> discovery.Endpoint:
     """The endpoint of one pod. Terminating pods stay listed, because they may serve until they are gone."""
-    up, leaving = meta.pod_is_ready(pod), meta.is_deleting(pod)
+    ready, terminating = meta.pod_is_ready(pod), meta.is_deleting(pod)
     endpoint = discovery.Endpoint(addresses=[pod.status.podIP])
-    endpoint.conditions.serving = up
-    endpoint.conditions.terminating = leaving
-    endpoint.conditions.ready = service.spec.publishNotReadyAddresses or (up and not leaving)
+    endpoint.conditions.serving = ready
+    endpoint.conditions.terminating = terminating
+    endpoint.conditions.ready = service.spec.publishNotReadyAddresses or (ready and not terminating)
     if pod.spec.nodeName:
         endpoint.nodeName = pod.spec.nodeName
     if zone:
@@ -85,7 +85,7 @@ def plan_slices(
 def _reuse(plan: Plan) -> Plan:
     """Overwrite slices instead of creating some and deleting others, so that no client sees both or neither."""
     for old in list(plan.delete):
-        new = next((each for each in plan.create if each.addressType == old.addressType), None)
+        new = next((candidate for candidate in plan.create if candidate.addressType == old.addressType), None)
         if new is not None:
             plan.create.remove(new)
             plan.delete.remove(old)
@@ -105,28 +105,28 @@ def _family(service: core.Service) -> str:
 def _plan_group(
     service: core.Service,
     group_key: tuple[str, Ports],
-    wanted: dict[str, discovery.Endpoint] | None,
+    desired: dict[str, discovery.Endpoint] | None,
     slices: list[discovery.EndpointSlice],
     plan: Plan,
 ) -> None:
     """Keep each endpoint in its slice, remove old ones, and fill new ones into slices with space, then into new slices.
 
-    ``wanted`` None: there should be no slice; empty: one without endpoints.
+    If ``desired`` is None, there should be no slice; if it is empty, one slice without endpoints.
     """
-    left = dict(wanted or {})
-    kept: list[list[discovery.Endpoint]] = []
+    unplaced = dict(desired or {})
+    contents: list[list[discovery.Endpoint]] = []
     for item in slices:
         uids = [endpoint.targetRef.uid for endpoint in item.endpoints]
-        kept.append([left.pop(uid) for uid in uids if uid in left])
-    fresh = list(left.values())
-    for entries in kept:
-        room = ENDPOINTS_MAX - len(entries)
-        entries.extend(fresh[:room])
-        fresh = fresh[room:]
-    is_placeholder = wanted is not None and not wanted
+        contents.append([unplaced.pop(uid) for uid in uids if uid in unplaced])
+    fresh = list(unplaced.values())
+    for entries in contents:
+        capacity = ENDPOINTS_MAX - len(entries)
+        entries.extend(fresh[:capacity])
+        fresh = fresh[capacity:]
+    is_placeholder = desired is not None and not desired
     if is_placeholder and not slices:
         plan.create.append(_slice(service, group_key, [], None))
-    for item, entries in zip(slices, kept, strict=True):
+    for item, entries in zip(slices, contents, strict=True):
         if not entries and not (is_placeholder and item is slices[0]):
             plan.delete.append(item)
         else:
@@ -169,7 +169,7 @@ def _ports_in(item: discovery.EndpointSlice) -> Ports:
 
 
 class EndpointSliceController(Controller):
-    """Keeps the slices of every service with a selector; the garbage collector removes them with the service."""
+    """Manages the slices of every service with a selector; the garbage collector removes them with the service."""
 
     name = "endpointslices"
 
@@ -201,7 +201,7 @@ class EndpointSliceController(Controller):
 
 
 async def execute(client: Client, plan: Plan) -> None:
-    """Write and delete what the plan says. Raises ApiError."""
+    """Create, update and delete the slices in the plan. Raises ApiError."""
     for item in plan.create:
         await client.create(item)
     for item in plan.update:
@@ -216,5 +216,5 @@ async def execute(client: Client, plan: Plan) -> None:
 
 def _service_key(item: discovery.EndpointSlice) -> list[str]:
     name = item.metadata.labels.get(SERVICE_NAME, "")
-    ours = item.metadata.labels.get(MANAGED_BY) == MANAGER
-    return [f"{item.metadata.namespace}/{name}"] if name and ours else []
+    is_managed = item.metadata.labels.get(MANAGED_BY) == MANAGER
+    return [f"{item.metadata.namespace}/{name}"] if name and is_managed else []

@@ -1,4 +1,4 @@
-"""Generic ephemeral volumes: create the claim of each. The pod owns the claim, so both are deleted together."""
+"""The ephemeral volume controller: creates a claim for each generic ephemeral volume, owned by its pod."""
 
 from control.api import claims, meta
 from control.client import errors
@@ -59,7 +59,7 @@ class EphemeralVolumeController(Controller):
         try:
             await self.client.create(claim_for(pod, volume))
         except errors.AlreadyExists:
-            return  # the cache is behind
+            return  # the cache is stale
         except errors.ApiError as err:
             self.recorder.warning(pod, "FailedBinding", f"ephemeral volume {volume.name}: {err.message}")
             raise

@@ -1,9 +1,9 @@
-"""The creations and deletions that a controller has requested but not seen yet. Until then its cache is stale. Pure.
+"""Controller expectations: the creations and deletions that were requested but not observed in the cache yet. Pure.
 
-Without this, a controller that creates three pods and runs again before the watch shows them would create three more.
-Creations are counted, because a pod may come and go before the controller looks; deletions are remembered by uid,
-because a pod is deleted only once. An expectation that is not met within ``TIMEOUT_S`` expires: a missed event must not
-stop a controller for good.
+Without them, a controller that creates three pods and syncs again before the watch shows them would create three more.
+Creations are counted, because a pod may be created and deleted between two syncs; deletions are tracked by uid, because
+a pod is deleted only once. An expectation that is not met within ``TIMEOUT_S`` expires, so that a missed event does not
+block a controller forever.
 """
 
 from collections.abc import Iterable
@@ -13,39 +13,39 @@ TIMEOUT_S = 300.0
 
 
 @dataclass
-class _Open:
+class _Pending:
     creations: int = 0
     deletions: set[str] = field(default_factory=set)
     since: float = 0.0
 
 
 class Expectations:
-    """Open expectations by the key of the object that owns the pods."""
+    """Pending expectations, by the key of the object that owns the pods."""
 
     def __init__(self) -> None:
-        self._open: dict[str, _Open] = {}
+        self._pending: dict[str, _Pending] = {}
 
     def expect(self, key: str, creations: int, deletions: Iterable[str], now: float) -> None:
-        """Call before the requests: expect so many creations, and the deletion of these uids. Replaces earlier ones."""
-        self._open[key] = _Open(creations, set(deletions), now)
+        """Call before the requests, with the number of creations and the uids to delete. Replaces earlier ones."""
+        self._pending[key] = _Pending(creations, set(deletions), now)
 
     def created(self, key: str, count: int = 1) -> None:
         """Record that a creation was seen, or has failed."""
-        entry = self._open.get(key)
+        entry = self._pending.get(key)
         if entry is not None:
             entry.creations = max(0, entry.creations - count)
 
     def deleted(self, key: str, uid: str) -> None:
         """Record that a deletion was seen, or has failed."""
-        entry = self._open.get(key)
+        entry = self._pending.get(key)
         if entry is not None:
             entry.deletions.discard(uid)
 
     def met(self, key: str, now: float) -> bool:
         """Whether nothing is outstanding, so that the cache can be trusted."""
-        entry = self._open.get(key)
+        entry = self._pending.get(key)
         return entry is None or (not entry.creations and not entry.deletions) or now - entry.since > TIMEOUT_S
 
     def forget(self, key: str) -> None:
         """Drop the expectations of an owner that is gone."""
-        self._open.pop(key, None)
+        self._pending.pop(key, None)

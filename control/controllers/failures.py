@@ -1,4 +1,4 @@
-"""The failed pods of a Job: whether each counts, and how long to wait before replacing it. Pure."""
+"""The pod failure policy and back-off of a Job: whether a failed pod counts, and when to replace it. Pure."""
 
 from collections.abc import Sequence
 from typing import NamedTuple
@@ -17,7 +17,7 @@ IGNORED_FAILURES = "batch.kubernetes.io/job-index-ignored-failure-count"
 
 
 class Judgement(NamedTuple):
-    """The verdict of the job's failure policy on a pod: Count, Ignore, FailIndex or FailJob; ``message`` says why."""
+    """The failure policy's action for a pod (Count, Ignore, FailIndex or FailJob), and the reason in ``message``."""
 
     action: str
     message: str = ""
@@ -31,17 +31,17 @@ class Judgement(NamedTuple):
 def judge(job: batch.Job, pod: core.Pod) -> Judgement:
     """Apply the first rule that matches a failed pod. If none does, the failure counts."""
     for index, rule in enumerate(job.spec.podFailurePolicy.rules):
-        why = _exit_code(rule.onExitCodes, pod) if rule.HasField("onExitCodes") else _condition(rule, pod)
-        if why:
-            return Judgement(rule.action, f"{why} matching {rule.action} rule at index {index}")
+        cause = _match_exit_code(rule.onExitCodes, pod) if rule.HasField("onExitCodes") else _condition(rule, pod)
+        if cause:
+            return Judgement(rule.action, f"{cause} matching {rule.action} rule at index {index}")
     return Judgement("Count")
 
 
-def _exit_code(wanted: batch.PodFailurePolicyOnExitCodesRequirement, pod: core.Pod) -> str:
+def _match_exit_code(requirement: batch.PodFailurePolicyOnExitCodesRequirement, pod: core.Pod) -> str:
     for container in (*pod.status.containerStatuses, *pod.status.initContainerStatuses):
         code = container.state.terminated.exitCode
-        named = not wanted.HasField("containerName") or wanted.containerName == container.name
-        if code and named and (code in wanted.values) == (wanted.operator == "In"):
+        named = not requirement.HasField("containerName") or requirement.containerName == container.name
+        if code and named and (code in requirement.values) == (requirement.operator == "In"):
             return f"Container {container.name} for pod {meta.key(pod)} failed with exit code {code}"
     return ""
 
@@ -55,7 +55,7 @@ def _condition(rule: batch.PodFailurePolicyRule, pod: core.Pod) -> str:
 
 
 def ended_at(pod: core.Pod) -> float:
-    """When the pod's last container ended; if that is unknown, when it became unready, was deleted, or was created."""
+    """When the pod's last container exited; if that is unknown, when it became unready, was deleted or was created."""
     ends = [container.state.terminated.finishedAt.seconds for container in pod.status.containerStatuses]
     if ends and all(ends):
         return float(max(ends))
@@ -79,7 +79,7 @@ def backoff_left(pods: Sequence[core.Pod], now: float) -> float:
 
 
 def backoff_left_of_index(failed: core.Pod, now: float) -> float:
-    """The same for one index of a job with a back-off limit per index. ``failed`` is the pod to replace."""
+    """Like ``backoff_left``, for one index of a job with a limit per index. ``failed`` is the pod to replace."""
     return _left(failures_before(failed) + _count(failed, IGNORED_FAILURES) + 1, ended_at(failed), now)
 
 

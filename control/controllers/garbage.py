@@ -1,7 +1,7 @@
-"""Garbage collection: delete dependents whose owners are gone, and handle foreground and orphan deletion.
+"""The garbage collector: deletes dependents whose owners are gone, and handles foreground and orphan deletion.
 
-An owner reference names its owner by uid. Finalizers on a deleted owner say what happens to its dependents: with
-``foregroundDeletion`` they are deleted first, with ``orphan`` they stay. ``judge`` is pure.
+An owner reference identifies its owner by uid. The finalizers of a deleted owner determine what happens to its
+dependents: with ``foregroundDeletion`` they are deleted first, with ``orphan`` they stay. ``classify`` is pure.
 """
 
 import logging
@@ -35,7 +35,7 @@ class Verdict:
 
 
 def judge(obj: Any, find: Callable[[OwnerReference], Any | None]) -> Verdict:
-    """Judge an object by its owners; ``find`` returns the owner that a reference means, or None if it does not exist.
+    """Classify an object by its owners; ``find`` resolves a reference to its owner, or to None if that does not exist.
 
     The object stays while one owner stays; then only the references to the other owners are dropped. If its last owners
     are being deleted in the foreground and wait for it, the object is deleted in the foreground, too.
@@ -73,27 +73,27 @@ def blocking(owner: Any, dependents: Iterable[Any]) -> list[Any]:
 
 
 def may_go(owner: Any, blocking: Callable[[Any], Iterable[Any]]) -> bool:
-    """Whether ``owner``, which waits for its dependents, may be deleted. ``blocking`` gives what an object waits for.
+    """Whether ``owner``, which waits for its dependents, can be deleted. ``blocking`` returns what an object waits for.
 
-    It may if it waits for nothing. It also may if it is on a cycle and everything reachable from it waits, too, because
-    otherwise none of these objects would ever be deleted. If one of them can still be deleted by itself, that has to
-    happen first.
+    It can if it waits for nothing. It also can if it is on a cycle and everything reachable from it is waiting too,
+    because otherwise none of these objects would ever be deleted. If one of them can still be deleted by itself, that
+    has to happen first.
     """
     uid = owner.metadata.uid
-    seen, ahead, on_circle = {uid}, list(blocking(owner)), False
-    if not ahead:
+    seen, pending, on_cycle = {uid}, list(blocking(owner)), False
+    if not pending:
         return True
-    while ahead:
-        dependent = ahead.pop()
-        on_circle = on_circle or dependent.metadata.uid == uid
+    while pending:
+        dependent = pending.pop()
+        on_cycle = on_cycle or dependent.metadata.uid == uid
         if dependent.metadata.uid in seen:
             continue
         seen.add(dependent.metadata.uid)
         further = list(blocking(dependent)) if waits_for_dependents(dependent) else []
         if not further:
             return False
-        ahead.extend(further)
-    return on_circle
+        pending.extend(further)
+    return on_cycle
 
 
 class GarbageCollector(Controller):
@@ -108,28 +108,28 @@ class GarbageCollector(Controller):
         self._dependents: dict[str, set[str]] = {}
         for kind in KINDS:
             if kind.kind not in NOT_COLLECTED:
-                self._join(kind)
-        env.informer(CustomResourceDefinition).add_handler(self._define)
+                self._watch_kind(kind)
+        env.informer(CustomResourceDefinition).add_handler(self._definition_changed)
 
-    def _define(self, old: CustomResourceDefinition | None, new: CustomResourceDefinition | None) -> None:
-        """Follow a custom kind as its definition comes, changes and goes. Only the preferred version is watched."""
+    def _definition_changed(self, old: CustomResourceDefinition | None, new: CustomResourceDefinition | None) -> None:
+        """Track a custom kind as its CRD is created, updated and deleted. Only the preferred version is watched."""
         definition = new if new is not None else old
         assert definition is not None
         name, kinds = definition.metadata.name, kinds_of(new) if new is not None else ()
         define(name, kinds)
         before = self.kinds.get(name)
         if before is not None and before.custom is None:
-            return  # the definition asks for the names of a built-in kind
+            return  # the definition uses the names of a built-in kind
         if before is not None and before not in kinds[:1]:
-            self._leave(before)
+            self._unwatch_kind(before)
         if kinds and before not in kinds[:1]:
-            self._join(kinds[0])
+            self._watch_kind(kinds[0])
 
-    def _join(self, kind: Kind) -> None:
+    def _watch_kind(self, kind: Kind) -> None:
         self.kinds[kind.resource] = kind
         self.env.informer(kind.message).add_handler(self._handler(kind))
 
-    def _leave(self, kind: Kind) -> None:
+    def _unwatch_kind(self, kind: Kind) -> None:
         for obj in self.env.informer(kind.message).list():
             self._forget(kind, obj, None)
         self.env.forget(kind.message)
@@ -141,43 +141,42 @@ class GarbageCollector(Controller):
                 same = new is not None and new.metadata.uid == old.metadata.uid
                 self._forget(kind, old, new if same else None)
             if new is not None:
-                self._learn(kind, new)
+                self._track(kind, new)
 
         return changed
 
-    def _learn(self, kind: Kind, obj: Any) -> None:
+    def _track(self, kind: Kind, obj: Any) -> None:
         key = f"{kind.resource}|{meta.key(obj)}"
         self._uids[obj.metadata.uid] = key
         for reference in obj.metadata.ownerReferences:
             self._dependents.setdefault(reference.uid, set()).add(key)
         if meta.is_deleting(obj):
-            self._wake_dependents(obj.metadata.uid)
+            self._enqueue_dependents(obj.metadata.uid)
             if waits_for_dependents(obj) or orphans_dependents(obj):
                 self.queue.add(key)
         elif any(self._uids.get(reference.uid) is None for reference in obj.metadata.ownerReferences):
             self.queue.add(key)
 
     def _forget(self, kind: Kind, obj: Any, successor: Any | None) -> None:
-        """Forget the references of ``obj``. Queue the owners that it no longer refers to, because they may wait for
-        that.
+        """Forget the references of ``obj``, and queue the owners that it no longer refers to: they may be waiting.
 
-        ``successor``: the object as it is now, None when it is gone.
+        ``successor`` is the current version of the object, or None if it was deleted.
         """
         key = f"{kind.resource}|{meta.key(obj)}"
-        kept = successor.metadata.ownerReferences if successor is not None else ()
+        current_references = successor.metadata.ownerReferences if successor is not None else ()
         for reference in obj.metadata.ownerReferences:
             known = self._dependents.get(reference.uid)
             if known is not None:
                 known.discard(key)
                 if not known:
                     del self._dependents[reference.uid]
-            if reference not in kept and (owner := self._uids.get(reference.uid)) is not None:
+            if reference not in current_references and (owner := self._uids.get(reference.uid)) is not None:
                 self.queue.add(owner)
         if successor is None:
             self._uids.pop(obj.metadata.uid, None)
-            self._wake_dependents(obj.metadata.uid)
+            self._enqueue_dependents(obj.metadata.uid)
 
-    def _wake_dependents(self, uid: str) -> None:
+    def _enqueue_dependents(self, uid: str) -> None:
         for key in self._dependents.get(uid, ()):
             self.queue.add(key)
 
@@ -217,13 +216,13 @@ class GarbageCollector(Controller):
         except LookupError:
             return PartialObjectMetadata()  # a kind that is not served: assume that the owner exists
         if kind.namespaced and not obj.metadata.namespace:
-            # Nobody can look up such an owner, since the reference has no namespace. Kubernetes keeps the object, too.
+            # Such an owner cannot be looked up, since the reference has no namespace. Kubernetes also keeps the object.
             return PartialObjectMetadata()
         try:
             namespace = obj.metadata.namespace if kind.namespaced else ""
             owner = await self.client.get(kind.message, reference.name, namespace=namespace)
         except errors.NotFound as err:
-            if not err.details.name:  # the server does not know the kind (yet), which says nothing about the owner
+            if not err.details.name:  # the server does not know the kind (yet), so the owner may still exist
                 raise
             return None
         return owner if owner.metadata.uid == reference.uid else None
@@ -234,7 +233,7 @@ class GarbageCollector(Controller):
             return
         for key in self._dependents.get(owner.metadata.uid, ()):
             dependent = self._lookup(key)[1]
-            if dependent is not None and not meta.is_deleting(dependent):  # otherwise its end queues the owner
+            if dependent is not None and not meta.is_deleting(dependent):  # otherwise its removal queues the owner
                 self.queue.add(key)
 
     def _blocking(self, owner: Any) -> list[Any]:
@@ -261,10 +260,12 @@ class GarbageCollector(Controller):
             log.debug("dependent already gone", extra={"object": meta.describe(obj)})
 
     async def _drop_references(self, kind: Kind, obj: Any, uids: tuple[str, ...]) -> None:
-        await self._rewrite(kind, obj, lambda metadata: _keep(metadata.ownerReferences, lambda r: r.uid not in uids))
+        await self._rewrite(
+            kind, obj, lambda metadata: _filter_in_place(metadata.ownerReferences, lambda r: r.uid not in uids)
+        )
 
     async def _remove_finalizer(self, kind: Kind, obj: Any, finalizer: str) -> None:
-        await self._rewrite(kind, obj, lambda metadata: _keep(metadata.finalizers, lambda f: f != finalizer))
+        await self._rewrite(kind, obj, lambda metadata: _filter_in_place(metadata.finalizers, lambda f: f != finalizer))
 
     async def _rewrite(self, kind: Kind, obj: Any, change: Callable[[Any], None]) -> None:
         """Change an object's metadata, starting from its newest version. Raises Conflict if it changes meanwhile."""
@@ -277,7 +278,7 @@ class GarbageCollector(Controller):
             log.debug("object already gone", extra={"object": meta.describe(obj)})
 
 
-def _keep(entries: Any, wanted: Callable[[Any], bool]) -> None:
-    kept = [entry for entry in entries if wanted(entry)]
+def _filter_in_place(entries: Any, predicate: Callable[[Any], bool]) -> None:
+    remaining = [entry for entry in entries if predicate(entry)]
     del entries[:]
-    entries.extend(kept)
+    entries.extend(remaining)

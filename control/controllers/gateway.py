@@ -1,4 +1,4 @@
-"""The Gateway API: provide the GatewayClass, give each Gateway a Service with an address, and write the status.
+"""The gateway controller: provides the GatewayClass, creates a Service for each Gateway, and writes the status.
 
 The proxies serve the traffic. The controller does nothing until the CRDs are installed.
 """
@@ -126,7 +126,7 @@ class GatewayController(Controller):
             await self.client.create(obj)
 
     async def _sync_gateway(self, gateway: Gateway, routes: Sequence[Route], now: str) -> None:
-        service, refusal = self._services.get(gateway.service_key), None
+        service, rejection = self._services.get(gateway.service_key), None
         no_service = ""
         if service is not None and not meta.is_controlled_by(service, gateway.obj):
             service, no_service = None, "it exists and does not belong to this Gateway"
@@ -134,12 +134,12 @@ class GatewayController(Controller):
             try:
                 service = await self._apply_service(gateway, service)
             except (errors.Invalid, errors.Forbidden) as err:  # such as an exhausted quota
-                refusal, no_service = err, err.message
+                rejection, no_service = err, err.message
         entries = service.status.loadBalancer.ingress if service is not None and not gateway.rejected else ()
         addresses = [entry.ip for entry in entries if entry.ip]
         await self._write_status(gateway.obj, status.gateway_status(gateway, routes, addresses, no_service, now))
-        if refusal is not None:
-            raise refusal
+        if rejection is not None:
+            raise rejection
 
     async def _apply_service(self, gateway: Gateway, service: Service | None) -> Service:
         manifest, key = desired_service(gateway), gateway.service_key

@@ -1,5 +1,4 @@
-"""The identity that a StatefulSet's pod keeps when it is replaced: its name, its DNS name, and its volume claims.
-Pure."""
+"""The stable identity of a StatefulSet's pod: its name, its DNS name and its volume claims. Pure."""
 
 from collections.abc import Iterable
 
@@ -21,13 +20,13 @@ def name_of(owner: apps.StatefulSet, ordinal: int) -> str:
 
 
 def ordinal_of(owner: apps.StatefulSet, pod: core.Pod) -> int | None:
-    """The ordinal in the pod's name; None if ``owner`` gives no pod this name."""
+    """The ordinal in the pod's name; None if that is not the name of a pod of ``owner``."""
     ordinal = number(pod.metadata.name.removeprefix(f"{owner.metadata.name}-"))
     return ordinal if ordinal is not None and pod.metadata.name == name_of(owner, ordinal) and ordinal >= 0 else None
 
 
 def pod_for(owner: apps.StatefulSet, ordinal: int, template: core.PodTemplateSpec, revision: str) -> core.Pod:
-    """The pod ``ordinal``, made from ``template``. ``revision`` is the name of the template's ControllerRevision."""
+    """The pod ``ordinal``, built from ``template``. ``revision`` is the name of the template's ControllerRevision."""
     pod, name = pod_from(owner, template), name_of(owner, ordinal)
     pod.metadata.ClearField("generateName")
     pod.metadata.name = pod.spec.hostname = name
@@ -61,20 +60,20 @@ def _claim(owner: apps.StatefulSet, template: core.PersistentVolumeClaim, ordina
     claim.metadata.name, claim.metadata.namespace = claim_name(owner, template, ordinal), owner.metadata.namespace
     claim.metadata.labels.update({**template.metadata.labels, **owner.spec.selector.matchLabels})
     claim.metadata.annotations.update(template.metadata.annotations)
-    claim.metadata.ownerReferences.extend(_keepers(owner, None))
+    claim.metadata.ownerReferences.extend(_retention_owners(owner, None))
     return claim
 
 
 def owners_of(
     owner: apps.StatefulSet, claim: core.PersistentVolumeClaim, pod: core.Pod, leaving: bool
 ) -> list[OwnerReference]:
-    """A claim's owner references by the retention policy. ``leaving``: the set shrinks, and ``pod`` does not return."""
-    ours = (owner.metadata.uid, pod.metadata.uid)
-    others = [reference for reference in claim.metadata.ownerReferences if reference.uid not in ours]
-    return [*others, *_keepers(owner, pod if leaving else None)]
+    """A claim's owner references under the retention policy. ``leaving``: ``pod`` is removed by a scale-down."""
+    managed = (owner.metadata.uid, pod.metadata.uid)
+    others = [reference for reference in claim.metadata.ownerReferences if reference.uid not in managed]
+    return [*others, *_retention_owners(owner, pod if leaving else None)]
 
 
-def _keepers(owner: apps.StatefulSet, leaving: core.Pod | None) -> Iterable[OwnerReference]:
+def _retention_owners(owner: apps.StatefulSet, leaving: core.Pod | None) -> Iterable[OwnerReference]:
     policy = owner.spec.persistentVolumeClaimRetentionPolicy
     if leaving is not None and policy.whenScaled == "Delete":
         return [meta.owner_reference(leaving, controller=False)]
@@ -82,5 +81,5 @@ def _keepers(owner: apps.StatefulSet, leaving: core.Pod | None) -> Iterable[Owne
 
 
 def is_going(claim: core.PersistentVolumeClaim) -> bool:
-    """Whether a claim is being deleted, or will be together with its pod, which the set lost when it shrank."""
+    """Whether a claim is being deleted, or will be deleted with its pod after a scale-down."""
     return meta.is_deleting(claim) or any(owner.kind == "Pod" for owner in claim.metadata.ownerReferences)

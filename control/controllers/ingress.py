@@ -1,4 +1,4 @@
-"""Ingresses: report the address that serves them. It belongs to a service that is created for the first ingress."""
+"""The ingress status controller: reports the address of a service that it creates for the first ingress."""
 
 from control.api import meta
 from control.api.ingress import NAME, NAMESPACE, certificate_faults, is_served, secrets_of
@@ -13,7 +13,7 @@ PORTS = {"http": 80, "https": 443}
 
 
 class IngressController(Controller):
-    """Writes to each ingress's status where it can be reached, and warns about what cannot be served."""
+    """Writes the address of each ingress to its status, and warns about what cannot be served."""
 
     name = "ingress"
 
@@ -31,9 +31,9 @@ class IngressController(Controller):
             self._enqueue_all()
 
     def _secret_changed(self, old: Secret | None, new: Secret | None) -> None:
-        for about in (secret.metadata for secret in (old, new) if secret is not None):
-            for ingress in self.env.in_namespace(Ingress, about.namespace):
-                if any(name == about.name for name, _ in secrets_of(ingress)):
+        for metadata in (secret.metadata for secret in (old, new) if secret is not None):
+            for ingress in self.env.in_namespace(Ingress, metadata.namespace):
+                if any(name == metadata.name for name, _ in secrets_of(ingress)):
                     self.queue.add(meta.key(ingress))
 
     def _enqueue_all(self) -> None:
@@ -45,22 +45,26 @@ class IngressController(Controller):
         ingress = self.ingresses.get(key)
         if ingress is None:
             return
-        is_ours = is_served(ingress, {each.metadata.name: each for each in self.classes.list()})
-        for name, fault in certificate_faults(ingress, self.secrets.get) if is_ours else ():
-            message = f"Secret {name} {fault}: clients get the certificate of another host, or none"
+        is_managed = is_served(
+            ingress, {ingress_class.metadata.name: ingress_class for ingress_class in self.classes.list()}
+        )
+        for name, problem in certificate_faults(ingress, self.secrets.get) if is_managed else ():
+            message = f"Secret {name} {problem}: clients get the certificate of another host, or none"
             self.recorder.warning(ingress, "MissingCertificate", message)
-        if is_ours:
+        if is_managed:
             self._check_annotations(ingress)
         service = self.services.get(SERVICE)
         if service is None:
-            service = await self._make_service() if is_ours else Service()
-        ours = [IngressLoadBalancerIngress(ip=each.ip) for each in service.status.loadBalancer.ingress]
-        said = [*ingress.status.loadBalancer.ingress]
-        wanted = ours if is_ours else [each for each in said if each not in ours]  # another controller may serve it
-        if said != wanted:
+            service = await self._create_service() if is_managed else Service()
+        addresses = [IngressLoadBalancerIngress(ip=entry.ip) for entry in service.status.loadBalancer.ingress]
+        current = [*ingress.status.loadBalancer.ingress]
+        desired = (
+            addresses if is_managed else [entry for entry in current if entry not in addresses]
+        )  # another controller may serve it
+        if current != desired:
             changed = meta.copy_of(ingress)
             del changed.status.loadBalancer.ingress[:]
-            changed.status.loadBalancer.ingress.extend(wanted)
+            changed.status.loadBalancer.ingress.extend(desired)
             await self.client.update_status(changed)
 
     def _check_annotations(self, ingress: Ingress) -> None:
@@ -71,7 +75,7 @@ class IngressController(Controller):
         if ignored := "; ".join(ignored_annotations(ingress)):
             self.recorder.warning(ingress, "UnsupportedAnnotation", ignored)
 
-    async def _make_service(self) -> Service:
+    async def _create_service(self) -> Service:
         service = Service(metadata={"name": NAME, "namespace": NAMESPACE})
         service.spec.type = "LoadBalancer"
         for name, port in PORTS.items():

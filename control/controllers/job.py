@@ -1,4 +1,4 @@
-"""Jobs: the loop around ``completion.reconcile``, and a controller that releases pods whose job is gone."""
+"""The Job controller (the loop around ``completion.py``), and one that releases pods whose job is gone."""
 
 import asyncio
 import logging
@@ -51,9 +51,9 @@ class JobController(PodOwner):
             return
         for condition in status.conditions:
             if not meta.condition_is(job.status.conditions, condition.type, condition.status):
-                self._tell(job, condition)
+                self._record_event(job, condition)
 
-    def _tell(self, job: batch.Job, condition: batch.JobCondition) -> None:
+    def _record_event(self, job: batch.Job, condition: batch.JobCondition) -> None:
         if condition.type == "Failed":
             self.recorder.warning(job, condition.reason, condition.message)
         elif condition.type == "Complete":
@@ -62,7 +62,7 @@ class JobController(PodOwner):
             self.recorder.normal(job, condition.reason.removeprefix("Job"), condition.message)
 
     async def _expire(self, job: batch.Job) -> None:
-        """Delete a finished job when its time to live is over."""
+        """Delete a finished job when its TTL has expired."""
         wait_s = expires_in(job, self.env.now())
         if wait_s is None or meta.is_deleting(job):
             return
@@ -102,7 +102,7 @@ class TrackedPods(Controller):
                 self.queue.add(meta.key(new))
 
     async def sync(self, key: str) -> None:
-        """Release pod ``key`` if its job is gone. The server is asked for the job, because the cache may be behind."""
+        """Release pod ``key`` if its job is gone. The job is read from the server, because the cache may be stale."""
         pod = self.pods.get(key)
         if pod is None or not is_tracked(pod):
             return
@@ -119,8 +119,7 @@ class TrackedPods(Controller):
 
 
 async def let_go(client: Client, pod: core.Pod, version: str = "") -> None:
-    """Remove the finalizer from a pod that has been counted, or never will be. ``version``: only if that is the newest
-    one."""
+    """Remove the finalizer from a pod that has been counted, or never will be. ``version`` is a precondition."""
     patch = {"metadata": {"uid": pod.metadata.uid, "$deleteFromPrimitiveList/finalizers": [TRACKING]}}
     if version:
         patch["metadata"]["resourceVersion"] = version

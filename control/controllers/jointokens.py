@@ -1,6 +1,6 @@
-"""Sign the public ``cluster-info`` with each bootstrap token, and delete the tokens that have expired.
+"""The bootstrap token controller: signs the public ``cluster-info`` with each token, and deletes expired tokens.
 
-A machine that joins has only a token. With the signature it recognizes the cluster that gave it.
+A joining node has only a token. The signature lets it authenticate the cluster that issued the token.
 """
 
 import logging
@@ -31,17 +31,19 @@ class JoinTokenController(Controller):
             self.queue.add("tokens")
 
     async def sync(self, key: str) -> None:
-        """Delete expired tokens, and bring the signatures up to date. Look again when the next token expires."""
+        """Delete expired tokens and update the signatures. Requeue for when the next token expires."""
         now = self.env.now()
         secrets = [
-            each for each in self.env.in_namespace(core.Secret, jointokens.NAMESPACE) if each.type == jointokens.TYPE
+            secret
+            for secret in self.env.in_namespace(core.Secret, jointokens.NAMESPACE)
+            if secret.type == jointokens.TYPE
         ]
         for secret in secrets:
-            end = jointokens.expires_at(secret)
-            if end is not None and end <= now:
+            expiry = jointokens.expires_at(secret)
+            if expiry is not None and expiry <= now:
                 await self._delete(secret)
-            elif end is not None:
-                self.queue.add_after("tokens", end - now)
+            elif expiry is not None:
+                self.queue.add_after("tokens", expiry - now)
         tokens = [token for secret in secrets if (token := jointokens.token_of(secret, "signing", now))]
         info = self._infos.get(f"{jointokens.INFO_NAMESPACE}/{jointokens.INFO}")
         if info is not None:
@@ -57,11 +59,11 @@ class JoinTokenController(Controller):
     async def _sign(self, info: core.ConfigMap, tokens: list[jointokens.Token]) -> None:
         text = info.data.get(jointokens.KUBECONFIG, "")
         others = {key: value for key, value in info.data.items() if not key.startswith(jointokens.SIGNATURE)}
-        wanted = {**others, **{jointokens.SIGNATURE + token.id: jointokens.sign(text, token) for token in tokens}}
-        if dict(info.data) != wanted:
+        desired = {**others, **{jointokens.SIGNATURE + token.id: jointokens.sign(text, token) for token in tokens}}
+        if dict(info.data) != desired:
             changed: core.ConfigMap = meta.copy_of(info)
             changed.data.clear()
-            changed.data.update(wanted)
+            changed.data.update(desired)
             await self.client.update(changed)
 
 

@@ -1,4 +1,4 @@
-"""Find objects by their labels, selectors and controllers, without a look at all objects of their namespace.
+"""Informer indexes that find objects by label, selector and controller without scanning their namespace.
 
 Each function adds the index that it needs to the informer when it is first called.
 """
@@ -33,7 +33,7 @@ def selected(informer: Informer[Any], namespace: str, selector: Selector) -> lis
     if selector.nothing:
         return []
     informer.add_index("label", _by_label)
-    terms = [[f"{namespace}/{each.key}={v}" for v in each.values] for each in selector.requirements if each.op == "In"]
+    terms = [[f"{namespace}/{term.key}={v}" for v in term.values] for term in selector.requirements if term.op == "In"]
     if terms:
         rarest = min(terms, key=lambda labels: sum(informer.count("label", label) for label in labels))
         candidates = _merged(informer.by_index("label", label) for label in rarest)
@@ -68,18 +68,18 @@ def _merged(parts: Iterable[list[Any]]) -> list[Any]:
 class Selecting(Generic[T]):
     """Finds the objects whose selector matches given labels, such as the services of a pod.
 
-    The index has each object under the labels that its selector fixes. So a search takes one look for each different
-    set of such keys, of which a cluster has few.
+    The index stores each object under the labels for which its selector requires one value. A search therefore takes
+    one lookup for each distinct set of such label keys, of which a cluster has few.
     """
 
     def __init__(self, informer: Informer[T], selector_of: Callable[[T], Selector]) -> None:
         self._informer, self._selector_of = informer, selector_of
         self._index = f"selector-{id(self)}"
         self._key_sets: set[tuple[str, ...]] = set()
-        informer.add_index(self._index, self._fixed)
+        informer.add_index(self._index, self._index_keys)
 
     def keys(self, *objects: Any | None) -> set[str]:
-        """The keys of those that select one of ``objects``."""
+        """The keys of the indexed objects that select one of ``objects``."""
         return {
             meta.key(match)
             for obj in objects
@@ -89,13 +89,13 @@ class Selecting(Generic[T]):
             if self._selector_of(match).matches(obj.metadata.labels)
         }
 
-    def _fixed(self, obj: T) -> list[str]:
+    def _index_keys(self, obj: T) -> list[str]:
         try:
             selector = self._selector_of(obj)
-        except ValueError:  # an operator that validation has let through
+        except ValueError:  # an invalid operator that validation accepted
             return []
         fixed = {
-            each.key: min(each.values) for each in selector.requirements if (each.op, len(each.values)) == ("In", 1)
+            term.key: min(term.values) for term in selector.requirements if (term.op, len(term.values)) == ("In", 1)
         }
         keys = tuple(sorted(fixed))
         self._key_sets.add(keys)

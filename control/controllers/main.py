@@ -1,4 +1,4 @@
-"""``python -m control controllers``: one leader runs all controllers."""
+"""The controller manager, ``python -m control controllers``: one elected leader runs all controllers."""
 
 import argparse
 import asyncio
@@ -52,20 +52,18 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--listen", default="127.0.0.1:10257", help="address of the health service and of /metrics (plaintext)"
     )
-    parser.add_argument(
-        "--load-balancer-cidr", default="10.98.0.0/24", help="range of LoadBalancer services' addresses"
-    )
+    parser.add_argument("--load-balancer-cidr", default="10.98.0.0/24", help="address range for LoadBalancer services")
     parser.add_argument(
         "--cluster-cidr",
         default="",
-        help="range of all pod addresses, of which each node gets a part; default: nodes get none",
+        help="pod address range of the cluster, from which each node gets a subnet; default: none are allocated",
     )
     parser.add_argument("--cluster-signing-cert-file", type=Path, help="CA that signs certificates of nodes and users")
-    parser.add_argument("--cluster-signing-key-file", type=Path, help="its key; none: certificates are not signed")
+    parser.add_argument("--cluster-signing-key-file", type=Path, help="key of that CA; without it, nothing is signed")
     parser.add_argument(
         "--root-ca-file",
         type=Path,
-        help="CA for pods, which get an account, too; only Kubernetes' own apiserver needs it",
+        help="CA to publish, with a default service account, in each namespace; only for the Kubernetes API server",
     )
     parser.add_argument(
         "--node-monitor-grace-period",
@@ -110,13 +108,13 @@ def controllers(env: Environment, args: argparse.Namespace) -> list[Controller]:
         RequestGCController(env),
         ResourceClaimController(env),
         *([AccountController(env, args.root_ca_file.read_text())] if args.root_ca_file else []),
-        *([CertificateController(env, *_authority(args))] if args.cluster_signing_key_file else []),
+        *([CertificateController(env, *_ca_files(args))] if args.cluster_signing_key_file else []),
         *([RangeController(env, args.cluster_cidr)] if args.cluster_cidr else []),
         GarbageCollector(env),
     ]
 
 
-def _authority(args: argparse.Namespace) -> tuple[Path, Path]:
+def _ca_files(args: argparse.Namespace) -> tuple[Path, Path]:
     """The files of the CA. Exits with an error message if one cannot be read."""
     files = args.cluster_signing_cert_file, args.cluster_signing_key_file
     try:
@@ -141,24 +139,26 @@ async def serve(args: argparse.Namespace) -> None:
 
 
 async def run_all(client: Client, args: argparse.Namespace, leading: list[Controller] | None = None) -> None:
-    """Run every controller until cancelled. Meanwhile they are in ``leading``."""
+    """Run every controller until cancelled. While they run, they are listed in ``leading``."""
     env = Environment(client)
-    every = controllers(env, args)
+    active = controllers(env, args)
     leading = [] if leading is None else leading
-    leading[:] = every
+    leading[:] = active
     try:
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(env.run(), name="informers")
-            for controller in every:
+            for controller in active:
                 tasks.create_task(controller.run(), name=controller.name)
     finally:
         leading.clear()
 
 
 def write_metrics(text: Text, leading: Sequence[Controller]) -> None:
-    """The queues of the controllers, under Kubernetes' names."""
+    """Write the work queue metrics of the controllers, under Kubernetes' names."""
     text.gauge("leader_election_master_status", "Whether this process is the leader.", int(bool(leading)), name=LEASE)
-    for each in leading:
-        text.gauge("workqueue_depth", "Keys that wait.", len(each.queue), name=each.name)
-        text.counter("workqueue_adds_total", "Keys that were queued.", each.queue.adds, name=each.name)
-        text.counter("workqueue_retries_total", "Keys that failed.", each.queue.retries, name=each.name)
+    for controller in leading:
+        text.gauge("workqueue_depth", "Current depth of the work queue.", len(controller.queue), name=controller.name)
+        text.counter("workqueue_adds_total", "Keys added to the queue.", controller.queue.adds, name=controller.name)
+        text.counter(
+            "workqueue_retries_total", "Retries of failed keys.", controller.queue.retries, name=controller.name
+        )

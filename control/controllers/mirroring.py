@@ -1,7 +1,7 @@
-"""Copies hand-made Endpoints into EndpointSlices, which is where other programs look for the backends of a service.
+"""The mirroring controller: copies user-managed Endpoints into EndpointSlices, where clients look up backends.
 
-Only services without a selector have such Endpoints: those of the others are the work of ``endpoints.py``.
-``mirrored`` and ``plan`` are pure.
+Only services without a selector have such Endpoints; ``endpoints.py`` manages those of the others.
+``desired_slices`` and ``plan`` are pure.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -18,7 +18,7 @@ LEADER = "control-plane.alpha.kubernetes.io/leader"
 """Annotation of Endpoints that old programs use as a lock."""
 NOT_COPIED = ("endpoints.kubernetes.io/last-change-trigger-time", "kubectl.kubernetes.io/last-applied-configuration")
 ENDPOINTS_MAX = 1000
-"""Most endpoints that a slice may have."""
+"""The maximum number of endpoints in a slice."""
 
 
 def is_mirrored(service: core.Service | None, endpoints: core.Endpoints | None) -> bool:
@@ -29,7 +29,7 @@ def is_mirrored(service: core.Service | None, endpoints: core.Endpoints | None) 
 
 
 def mirrored(endpoints: core.Endpoints) -> list[discovery.EndpointSlice]:
-    """The slices of hand-made Endpoints: one for each family of addresses and set of ports."""
+    """The slices for user-managed Endpoints: one for each address family and set of ports."""
     slices: dict[tuple[str, bytes], discovery.EndpointSlice] = {}
     for subset in endpoints.subsets:
         for endpoint in _endpoints_in(subset):
@@ -75,11 +75,11 @@ def _group(item: discovery.EndpointSlice) -> tuple[str, bytes]:
     return item.addressType, b"".join(sorted(port.SerializeToString(deterministic=True) for port in item.ports))
 
 
-def plan(wanted: Iterable[discovery.EndpointSlice], current: Sequence[discovery.EndpointSlice]) -> Plan:
-    """Plan the writes that turn the ``current`` slices into the ``wanted`` ones."""
+def plan(desired: Iterable[discovery.EndpointSlice], current: Sequence[discovery.EndpointSlice]) -> Plan:
+    """Plan the writes that turn the ``current`` slices into the ``desired`` ones."""
     left, result = list(current), Plan()
-    for item in wanted:
-        existing = next((one for one in left if _group(one) == _group(item)), None)
+    for item in desired:
+        existing = next((candidate for candidate in left if _group(candidate) == _group(item)), None)
         if existing is None:
             result.create.append(item)
             continue
@@ -117,9 +117,9 @@ class MirroringController(Controller):
     async def sync(self, key: str) -> None:
         """Bring the copies of the Endpoints ``key`` up to date."""
         endpoints = self.endpoints.get(key)
-        is_wanted = is_mirrored(self.services.get(key), endpoints)
-        wanted = mirrored(endpoints) if is_wanted and endpoints is not None else []
-        await execute(self.client, plan(wanted, self.slices.by_index("mirrored", key)))
+        should_mirror = is_mirrored(self.services.get(key), endpoints)
+        desired = mirrored(endpoints) if should_mirror and endpoints is not None else []
+        await execute(self.client, plan(desired, self.slices.by_index("mirrored", key)))
 
 
 def _source(item: discovery.EndpointSlice) -> list[str]:

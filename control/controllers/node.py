@@ -1,8 +1,8 @@
-"""Nodes that stop reporting: mark them Unknown, taint them, evict their pods. ``assess`` and ``evictions`` are pure.
+"""The node lifecycle controller: marks nodes that stop reporting as Unknown, taints them and evicts their pods.
 
 A node reports through its Lease, or else through its status. What counts is when this controller last saw either
-change, so other machines' clocks do not matter. Times are Kubernetes' defaults: a node is silent after 40 s, and pods
-without a toleration of their own are evicted after 5 min.
+change, so the clocks of other hosts do not matter. Times are Kubernetes' defaults: a node is silent after 40 s, and
+pods without a toleration of their own are evicted after 5 min. ``assess`` and ``evictions`` are pure.
 """
 
 import logging
@@ -38,7 +38,7 @@ CONDITIONS = ("Ready", "MemoryPressure", "DiskPressure", "PIDPressure")
 
 @dataclass(frozen=True)
 class Assessment:
-    """How a node should be marked, and when to look again (seconds from now, None for never)."""
+    """How a node should be marked, and when to check it again (seconds from now, None for never)."""
 
     silent: bool
     taints: tuple[tuple[str, str], ...] = ()
@@ -46,16 +46,16 @@ class Assessment:
     is_ready: bool = True
 
 
-def assess(node: core.Node, heard_at: float, now: float, grace_s: float = GRACE_S) -> Assessment:
-    """Assess ``node``, which last reported at ``heard_at``. Its taints (key, effect) replace those among ``OURS``."""
-    silent = now - heard_at >= grace_s
+def assess(node: core.Node, last_seen: float, now: float, grace_s: float = GRACE_S) -> Assessment:
+    """Assess ``node``, which last reported at ``last_seen``. The taints (key, effect) replace ``MANAGED_TAINTS``."""
+    silent = now - last_seen >= grace_s
     ready = "Unknown" if silent else _ready(node)
     key = {"False": NOT_READY, "Unknown": UNREACHABLE}.get(ready)
     taints = [(key, "NoSchedule"), (key, "NoExecute")] if key else []
     if not silent:
         is_true = (type_ for type_ in PRESSURES if meta.condition_is(node.status.conditions, type_, "True"))
         taints += [(PRESSURES[type_], "NoSchedule") for type_ in is_true]
-    return Assessment(silent, tuple(taints), None if silent else heard_at + grace_s - now, not key)
+    return Assessment(silent, tuple(taints), None if silent else last_seen + grace_s - now, not key)
 
 
 def _ready(node: core.Node) -> str:
@@ -63,26 +63,28 @@ def _ready(node: core.Node) -> str:
     return condition.status if condition is not None else "Unknown"
 
 
-def with_taints(node: core.Node, wanted: Iterable[tuple[str, str]]) -> core.Node | None:
-    """A copy of ``node`` whose taints among ``OURS`` are exactly ``wanted``; None if they are already.
+def with_taints(node: core.Node, desired: Iterable[tuple[str, str]]) -> core.Node | None:
+    """A copy of ``node`` whose taints among ``MANAGED_TAINTS`` are exactly ``desired``; None if they already are.
 
     Other taints stay. Each NoExecute taint gets a timeAdded, from which the tolerationSeconds of pods are counted.
     """
-    keep = [taint for taint in node.spec.taints if taint.key not in OURS]
-    ours = {(taint.key, taint.effect): taint for taint in node.spec.taints if taint.key in OURS}
-    if set(ours) == set(wanted) and not any(_undated(taint) for taint in node.spec.taints):
+    others = [taint for taint in node.spec.taints if taint.key not in OURS]
+    managed = {(taint.key, taint.effect): taint for taint in node.spec.taints if taint.key in OURS}
+    if set(managed) == set(desired) and not any(_lacks_time_added(taint) for taint in node.spec.taints):
         return None
     changed: core.Node = meta.copy_of(node)
     del changed.spec.taints[:]
-    changed.spec.taints.extend(keep)
-    for key, effect in wanted:
-        changed.spec.taints.append(ours.get((key, effect), core.Taint(key=key, effect=effect, timeAdded=times.now())))
-    for taint in filter(_undated, changed.spec.taints):
+    changed.spec.taints.extend(others)
+    for key, effect in desired:
+        changed.spec.taints.append(
+            managed.get((key, effect), core.Taint(key=key, effect=effect, timeAdded=times.now()))
+        )
+    for taint in filter(_lacks_time_added, changed.spec.taints):
         taint.timeAdded.CopyFrom(times.now())
     return changed
 
 
-def _undated(taint: core.Taint) -> bool:
+def _lacks_time_added(taint: core.Taint) -> bool:
     return taint.effect == "NoExecute" and not taint.HasField("timeAdded")
 
 
@@ -113,7 +115,7 @@ def evictions(
     """Plan the evictions from a node with ``taints``.
 
     A pod that tolerates a NoExecute taint for a time stays that long from timeAdded. A pod that does not tolerate it is
-    evicted at once, or after ``timeout_s`` for the taints of a silent or unready node.
+    evicted immediately, or after ``timeout_s`` for the taints of a silent or unready node.
     """
     active = [taint for taint in taints if taint.effect == "NoExecute"]
     due: list[core.Pod] = []
@@ -202,18 +204,18 @@ class NodeController(Controller):
             self.queue.add_after(key, min(waits) + 0.01)
 
     def _silence_s(self, node: core.Node) -> float:
-        """How long ago we saw the node's lease or heartbeat change. A jump of the wall clock does not count."""
+        """Seconds since the node's lease or heartbeat was seen to change. Jumps of the wall clock do not count."""
         now = time.monotonic()
         lease = self.leases.get(f"{LEASE_NAMESPACE}/{node.metadata.name}")
-        beat = meta.find_condition(node.status.conditions, "Ready")
-        sign = (
+        ready = meta.find_condition(node.status.conditions, "Ready")
+        heartbeat = (
             lease.spec.renewTime.seconds if lease is not None else 0,
             lease.spec.renewTime.nanos if lease is not None else 0,
-            beat.lastHeartbeatTime.seconds if beat is not None else 0,
+            ready.lastHeartbeatTime.seconds if ready is not None else 0,
         )
         known = self._heartbeats.get(node.metadata.name)
-        if known is None or known[0] != sign:
-            self._heartbeats[node.metadata.name] = known = (sign, now)
+        if known is None or known[0] != heartbeat:
+            self._heartbeats[node.metadata.name] = known = (heartbeat, now)
         return now - known[1]
 
     async def _mark_unknown(self, node: core.Node) -> core.Node:
@@ -225,7 +227,7 @@ class NodeController(Controller):
         return await self.client.update_status(changed)
 
     async def _mark_pods(self, pods: Iterable[core.Pod]) -> None:
-        """Set pods on a node that is not ready to not ready, too, so that endpoints drop them."""
+        """Mark the pods of a node that is not ready as not ready, so that they are removed from endpoints."""
         for pod in pods:
             if not meta.pod_is_ready(pod):
                 continue

@@ -1,5 +1,4 @@
-"""The rules that all owners of pods share: which pods belong to an owner, which of them count, how to make new ones.
-Pure."""
+"""Pod ownership rules: which pods belong to an owner, which of them count, and how to build new ones. Pure."""
 
 import math
 from collections.abc import Callable, Iterable
@@ -31,7 +30,7 @@ class Claim(NamedTuple):
 
 
 def claim(owner: Owner, pods: Iterable[core.Pod]) -> Claim:
-    """Sort the pods of the owner's namespace. Pods of another controller are never touched."""
+    """Classify the pods of the owner's namespace. Pods of another controller are never touched."""
     selector = selector_of(owner)
     mine: list[core.Pod] = []
     adopt: list[core.Pod] = []
@@ -80,7 +79,7 @@ def pod_from(owner: Owner, template: core.PodTemplateSpec) -> core.Pod:
 
 
 def batches(number: int, first: int = 1) -> Iterable[int]:
-    """Split ``number`` into batches of 1, 2, 4...: if a quota refuses pods, only one request is made in vain."""
+    """Split ``number`` into batches of 1, 2, 4... (slow start): if a quota rejects pods, only one request fails."""
     size = first
     while number > 0:
         yield min(size, number)

@@ -1,4 +1,4 @@
-"""How fast the replicas of an autoscaled workload may change, given recent proposals and changes. Pure.
+"""Scaling behavior: how fast an autoscaler may change the replicas, given recent proposals and changes. Pure.
 
 Source: kubernetes.io, Horizontal Pod Autoscaling, "Configurable scaling behavior".
 """
@@ -25,7 +25,7 @@ WORDS = {
     "TooManyReplicas": "the desired replica count is more than the maximum replica count",
     "TooFewReplicas": "the desired replica count is less than the minimum replica count",
 }
-"""The messages for the reasons that ``settle`` returns."""
+"""The messages for the reasons that ``apply_behavior`` returns."""
 
 
 @dataclass
@@ -42,7 +42,7 @@ class History:
 
 
 class Settled(NamedTuple):
-    """The replicas to have now. ``window`` and ``limit`` are the reasons for the number: keys of ``WORDS``."""
+    """The desired replicas. ``window`` and ``limit`` are the reasons for the number: keys of ``MESSAGES``."""
 
     replicas: int
     window: str
@@ -50,41 +50,47 @@ class Settled(NamedTuple):
 
 
 def settle(
-    spec: autoscaling.HorizontalPodAutoscalerSpec, replicas: int, wished: int, past: History, now: float
+    spec: autoscaling.HorizontalPodAutoscalerSpec, replicas: int, proposed: int, history: History, now: float
 ) -> Settled:
-    """How far to go now from ``replicas``, which are within the autoscaler's bounds, towards ``wished``."""
+    """How far to scale now from ``replicas``, which are within the autoscaler's bounds, towards ``proposed``."""
     behavior: autoscaling.HorizontalPodAutoscalerBehavior = copy_of(spec.behavior)
     default_behavior(behavior)
-    calm = _stabilized(behavior, replicas, wished, past, now)
-    window = "ReadyForNewScale" if calm == wished else "ScaleUpStabilized" if calm < wished else "ScaleDownStabilized"
-    up = max(replicas, _reach(behavior.scaleUp, 1, replicas, past, now))
-    down = min(replicas, _reach(behavior.scaleDown, -1, replicas, past, now))
-    most, least = min(up, spec.maxReplicas), max(down, spec.minReplicas)
-    if calm > most:
-        return Settled(most, window, "ScaleUpLimit" if up < spec.maxReplicas else "TooManyReplicas")
-    if calm < least:
-        return Settled(least, window, "ScaleDownLimit" if down > spec.minReplicas else "TooFewReplicas")
-    return Settled(calm, window, "DesiredWithinRange")
+    stabilized = _stabilize(behavior, replicas, proposed, history, now)
+    window = (
+        "ReadyForNewScale"
+        if stabilized == proposed
+        else "ScaleUpStabilized"
+        if stabilized < proposed
+        else "ScaleDownStabilized"
+    )
+    up = max(replicas, _reach(behavior.scaleUp, 1, replicas, history, now))
+    down = min(replicas, _reach(behavior.scaleDown, -1, replicas, history, now))
+    upper, lower = min(up, spec.maxReplicas), max(down, spec.minReplicas)
+    if stabilized > upper:
+        return Settled(upper, window, "ScaleUpLimit" if up < spec.maxReplicas else "TooManyReplicas")
+    if stabilized < lower:
+        return Settled(lower, window, "ScaleDownLimit" if down > spec.minReplicas else "TooFewReplicas")
+    return Settled(stabilized, window, "DesiredWithinRange")
 
 
-def _stabilized(
-    behavior: autoscaling.HorizontalPodAutoscalerBehavior, replicas: int, wished: int, past: History, now: float
+def _stabilize(
+    behavior: autoscaling.HorizontalPodAutoscalerBehavior, replicas: int, proposed: int, history: History, now: float
 ) -> int:
-    """The number nearest to ``wished`` that every proposal within the stabilization windows allows."""
+    """The number nearest to ``proposed`` that every proposal within the stabilization windows allows."""
     up, down = behavior.scaleUp, behavior.scaleDown
     down_s = down.stabilizationWindowSeconds if down.HasField("stabilizationWindowSeconds") else DOWN_WINDOW_S
-    lowest = min([wished, *(number for at, number in past.proposals if now - at < up.stabilizationWindowSeconds)])
-    highest = max([wished, *(number for at, number in past.proposals if now - at < down_s)])
+    lowest = min([proposed, *(number for at, number in history.proposals if now - at < up.stabilizationWindowSeconds)])
+    highest = max([proposed, *(number for at, number in history.proposals if now - at < down_s)])
     return min(max(replicas, lowest), highest)
 
 
-def _reach(rules: autoscaling.HPAScalingRules, sign: int, replicas: int, past: History, now: float) -> int:
-    """How far the policies of one direction (``sign``: 1 is up, -1 down) let the number of replicas go now."""
+def _reach(rules: autoscaling.HPAScalingRules, sign: int, replicas: int, history: History, now: float) -> int:
+    """The replica count that the policies of one direction (``sign``: 1 is up, -1 down) allow at most or at least."""
     if rules.selectPolicy == "Disabled":
         return replicas
-    reaches = []
+    limits = []
     for policy in rules.policies:
-        before = replicas - sum(number for at, number in past.changes if now - at < policy.periodSeconds)
+        before = replicas - sum(number for at, number in history.changes if now - at < policy.periodSeconds)
         step = policy.value if policy.type == "Pods" else math.ceil(before * policy.value / 100)
-        reaches.append(before + sign * step)
-    return max(reaches) if (sign > 0) == (rules.selectPolicy != "Min") else min(reaches)
+        limits.append(before + sign * step)
+    return max(limits) if (sign > 0) == (rules.selectPolicy != "Min") else min(limits)

@@ -1,7 +1,7 @@
-"""Delete pods that nothing else cleans up. ``plan_garbage`` is pure.
+"""The pod garbage collector: deletes pods that nothing else cleans up. ``plan_garbage`` is pure.
 
 These are pods on nodes that are gone, pods that were deleted before they had a node, and finished pods beyond a limit.
-A pod that is being deleted on a node which is out of service goes at once: no kubelet will confirm its end.
+A terminating pod on an out-of-service node is removed immediately, because no kubelet will confirm that it has stopped.
 """
 
 import logging
@@ -69,11 +69,11 @@ def is_off(node: core.Node | None) -> bool:
 
 
 FINISHED_S = 1.0
-"""How long to wait for more pods to finish, since each look is at all pods, seconds."""
+"""How long to wait for more pods to finish, since each sweep checks all pods, seconds."""
 
 
 class PodGCController(Controller):
-    """Checks all pods when a node goes, when a pod is deleted that no kubelet will end, and when a pod finishes."""
+    """Checks all pods when a node is removed, when a pod that no kubelet will stop is deleted, or when one finishes."""
 
     name = "podgc"
     workers = 1
@@ -95,17 +95,17 @@ class PodGCController(Controller):
             return
         lost = new.spec.nodeName and self.nodes.get(new.spec.nodeName) is None
         stuck = meta.is_deleting(new) and (not new.spec.nodeName or is_off(self.nodes.get(new.spec.nodeName)))
-        ended = meta.pod_is_finished(new) and (old is None or not meta.pod_is_finished(old))
+        finished = meta.pod_is_finished(new) and (old is None or not meta.pod_is_finished(old))
         if lost or stuck:
             self.queue.add(SWEEP)
-        elif ended:
+        elif finished:
             self.queue.add_after(SWEEP, FINISHED_S)
 
     async def sync(self, key: str) -> None:
         """Check all pods once."""
         pods, nodes, now = self.pods.list(), {node.metadata.name for node in self.nodes.list()}, self.env.now()
-        wanted = {pod.spec.nodeName for pod in pods if pod.spec.nodeName} - nodes
-        self._missing_since = {name: self._missing_since.get(name, now) for name in wanted}
+        absent = {pod.spec.nodeName for pod in pods if pod.spec.nodeName} - nodes
+        self._missing_since = {name: self._missing_since.get(name, now) for name in absent}
         missing = {name for name, since in self._missing_since.items() if now - since >= self.quarantine_s}
         for garbage in plan_garbage(pods, nodes, missing, off={name for name in nodes if is_off(self.nodes.get(name))}):
             await self._remove(garbage)
@@ -129,7 +129,7 @@ class PodGCController(Controller):
             log.debug("pod already gone", extra={"pod": meta.key(pod)})
 
     async def _fail(self, garbage: Garbage) -> None:
-        """End a pod that has not finished. A Job counts a pod, and lets it go, only when it has a last phase."""
+        """Mark an unfinished pod as Failed. A Job only counts and releases a pod that has a terminal phase."""
         if not meta.pod_is_finished(garbage.pod):
             failed: core.Pod = meta.copy_of(garbage.pod)
             failed.status.phase = "Failed"

@@ -1,7 +1,7 @@
 """The base of the controllers that own pods: pod events; adopting, releasing, creating and deleting pods.
 
-Requests whose effect has not been seen yet are remembered (``expectations.py``); ``settled`` says whether the cache can
-be trusted.
+Requests whose effect has not been observed yet are tracked (``expectations.py``); ``settled`` returns whether the cache
+can be trusted.
 """
 
 import asyncio
@@ -21,7 +21,7 @@ log = logging.getLogger(__name__)
 
 
 class PodOwner(Controller):
-    """Base of the controllers whose objects own pods. Subclasses name the ``kind`` and write ``sync``."""
+    """Base of the controllers whose objects own pods. Subclasses set ``kind`` and implement ``sync``."""
 
     kind: type[Any]
     finalizers: Sequence[str] = ()
@@ -32,7 +32,7 @@ class PodOwner(Controller):
         self.owners = env.informer(self.kind)
         self.pods = env.informer(core.Pod)
         self.expectations = Expectations()
-        self._selecting = Selecting(self.owners, selector_of)
+        self._selectors = Selecting(self.owners, selector_of)
         self.owners.add_handler(self._owner_changed)
         self.pods.add_handler(self._pod_changed)
 
@@ -47,7 +47,7 @@ class PodOwner(Controller):
         """The pods that ``owner`` controls, or may adopt."""
         return claimable(self.pods, owner, selector_of(owner))
 
-    # -- acting --------------------------------------------------------------------------------------------------
+    # -- API writes ----------------------------------------------------------------------------------------------
 
     async def claim(self, owner: Owner, claim: Claim) -> None:
         """Write the owner references of adopted and released pods. Raises ApiError."""
@@ -74,17 +74,17 @@ class PodOwner(Controller):
                 raise err
 
     async def _create(self, key: str, owner: Owner, pods: Sequence[core.Pod]) -> None:
-        begun = 0
+        started = 0
         for size in batches(len(pods)):
-            batch = pods[begun : begun + size]
-            begun += size
+            batch = pods[started : started + size]
+            started += size
             results = await asyncio.gather(*map(self.client.create, batch), return_exceptions=True)
             failures = [err for err in results if isinstance(err, BaseException)]
             for pod in results:
                 if not isinstance(pod, BaseException):
                     self.recorder.normal(owner, "SuccessfulCreate", f"Created pod: {pod.metadata.name}")
             if failures:
-                self.expectations.created(key, len(failures) + len(pods) - begun)
+                self.expectations.created(key, len(failures) + len(pods) - started)
                 self.recorder.warning(owner, "FailedCreate", f"Error creating: {failures[0]}")
                 raise failures[0]
 
@@ -101,7 +101,7 @@ class PodOwner(Controller):
         else:
             self.recorder.normal(owner, "SuccessfulDelete", f"Deleted pod: {name}")
 
-    # -- hearing -------------------------------------------------------------------------------------------------
+    # -- event handlers ------------------------------------------------------------------------------------------
 
     def _owner_changed(self, old: Owner | None, new: Owner | None) -> None:
         if old is not None and (new is None or new.metadata.uid != old.metadata.uid):
@@ -125,7 +125,7 @@ class PodOwner(Controller):
             self._orphan_changed(new)
 
     def owner_keys(self, obj: Any) -> list[str]:
-        """The key of the owner that controls ``obj``, if it is one of ours."""
+        """The key of the owner that controls ``obj``, if this controller manages that owner."""
         controller = meta.controller_of(obj)
         if controller is None or controller.kind != self.kind.DESCRIPTOR.name:
             return []
@@ -135,5 +135,5 @@ class PodOwner(Controller):
 
     def _orphan_changed(self, pod: core.Pod) -> None:
         """Queue every owner that selects a pod without a controller, because one may adopt it."""
-        for key in sorted(self._selecting.keys(pod)):
+        for key in sorted(self._selectors.keys(pod)):
             self.queue.add(key)

@@ -1,7 +1,7 @@
-"""Give each node a range of pod addresses that no other node has. ``free_range`` is pure.
+"""The node IPAM controller: allocates a unique pod CIDR to each node. ``free_range`` is pure.
 
-The range is written to the node's ``spec.podCIDR``, from where the kubelet takes it to the container runtime.
-Ranges go round, as in Kubernetes. The pods of a deleted node stay endpoints for a while, and its machine may come back.
+The range is written to the node's ``spec.podCIDR``, which the kubelet passes to the container runtime. Allocation is
+round-robin, as in Kubernetes, because the pods of a deleted node stay endpoints for a while and its host may return.
 """
 
 import logging
@@ -27,9 +27,9 @@ def free_range(cluster: IPv4Network, taken: Iterable[str]) -> str | None:
     them. None if there is none left."""
     length = max(PREFIX_LENGTH, cluster.prefixlen)
     used = {number for cidr in taken for number in _numbers(cidr, length)}
-    every = _numbers(str(cluster), length)
-    highest = max((number for number in used if number in every), default=every.start)
-    number = next((number for number in chain(range(highest, every.stop), every) if number not in used), None)
+    candidates = _numbers(str(cluster), length)
+    highest = max((number for number in used if number in candidates), default=candidates.start)
+    number = next((number for number in chain(range(highest, candidates.stop), candidates) if number not in used), None)
     return None if number is None else f"{IPv4Address(number << 32 - length)}/{length}"
 
 
@@ -42,12 +42,12 @@ def _numbers(cidr: str, length: int) -> range:
 
 
 def in_order(name: str) -> tuple[tuple[int, str], ...]:
-    """A sort key that puts node-2 before node-10. The nodes of one machine got their ranges in this order."""
+    """A sort key that puts node-2 before node-10. The nodes of one host got their ranges in this order."""
     return tuple((int(part), "") if part.isdigit() else (0, part) for part in re.split(r"(\d+)", name))
 
 
 class RangeController(Controller):
-    """Gives ranges of ``cluster_cidr``. One worker, which knows what it gave before the informer shows it."""
+    """Allocates ranges of ``cluster_cidr``. It has one worker, and tracks allocations until the informer shows them."""
 
     name = "range"
     workers = 1
@@ -57,42 +57,42 @@ class RangeController(Controller):
         self._cluster = IPv4Network(cluster_cidr)
         self._nodes = env.informer(core.Node)
         self._nodes.add_handler(self._changed)
-        self._given: dict[str, str] = {}
+        self._allocated: dict[str, str] = {}
         self._released: dict[str, None] = {}
         """The ranges of deleted nodes, the oldest first. A node gets one of them only if no other is left."""
         self._is_full = False
-        """Whether no range was left, and no node has gone since."""
+        """Whether the ranges are exhausted, and no node has been deleted since."""
 
     def _changed(self, old: core.Node | None, new: core.Node | None) -> None:
         if old is not None and (new is None or new.metadata.uid != old.metadata.uid):
-            if cidr := self._given.pop(old.metadata.name, old.spec.podCIDR):
+            if cidr := self._allocated.pop(old.metadata.name, old.spec.podCIDR):
                 self._released[cidr] = None
             self._is_full = False
         self.enqueue_either(old, new)
 
     async def sync(self, key: str) -> None:
-        """Give ranges to all nodes that have none, in the order of their names. ``key`` is a node that changed."""
+        """Allocate ranges to all nodes that have none, in the order of their names. ``key`` is a node that changed."""
         changed = self._nodes.get(key)
-        if changed is not None and (changed.spec.podCIDR or key in self._given or self._is_full):
+        if changed is not None and (changed.spec.podCIDR or key in self._allocated or self._is_full):
             return
         nodes = {node.metadata.name: node for node in self._nodes.list()}
-        waiting = [name for name, node in nodes.items() if not node.spec.podCIDR and name not in self._given]
+        waiting = [name for name, node in nodes.items() if not node.spec.podCIDR and name not in self._allocated]
         for name in sorted(waiting, key=in_order):
             taken = [node.spec.podCIDR for node in nodes.values() if node.spec.podCIDR]
-            cidr = self._next([*taken, *self._given.values()])
+            cidr = self._next([*taken, *self._allocated.values()])
             if cidr is None:
                 message = f"No range is left in {self._cluster}: remove nodes that no longer exist."
                 self.recorder.warning(nodes[name], "CIDRNotAvailable", message)
                 self._is_full = True
                 return
-            await self._give(nodes[name], cidr)
+            await self._allocate(nodes[name], cidr)
 
     def _next(self, taken: list[str]) -> str | None:
         while (cidr := free_range(self._cluster, [*taken, *self._released])) is None and self._released:
             del self._released[next(iter(self._released))]
         return cidr
 
-    async def _give(self, node: core.Node, cidr: str) -> None:
+    async def _allocate(self, node: core.Node, cidr: str) -> None:
         changed: core.Node = meta.copy_of(node)
         changed.spec.podCIDR = cidr
         changed.spec.podCIDRs[:] = [cidr]
@@ -100,6 +100,6 @@ class RangeController(Controller):
             await self.client.update(changed)
         except errors.NotFound:
             return
-        if (now := self._nodes.get(node.metadata.name)) is not None and now.metadata.uid == node.metadata.uid:
-            self._given[node.metadata.name] = cidr
-        log.info("node got a range of pod addresses", extra={"node": node.metadata.name, "cidr": cidr})
+        if (cached := self._nodes.get(node.metadata.name)) is not None and cached.metadata.uid == node.metadata.uid:
+            self._allocated[node.metadata.name] = cidr
+        log.info("allocated a pod CIDR", extra={"node": node.metadata.name, "cidr": cidr})

@@ -1,4 +1,4 @@
-"""The decisions for ReplicationControllers and ReplicaSets: keep a number of pods of one template. Pure.
+"""The reconciler of ReplicationControllers and ReplicaSets: keeps a number of pods of one template. Pure.
 
 ``reconcile`` reads an owner and the pods of its namespace. It returns which pods to adopt, release and delete, how many
 to create, and the numbers for the status. Surplus pods are deleted in Kubernetes' order (``deletion_rank``).
@@ -17,7 +17,7 @@ from protos.k8s import core_v1_pb2 as core
 Replicated = core.ReplicationController | apps.ReplicaSet
 
 BURST = 500
-"""Most pods created or deleted in one round."""
+"""The maximum number of pods created or deleted in one sync."""
 
 DELETION_COST = "controller.kubernetes.io/pod-deletion-cost"
 
@@ -35,7 +35,7 @@ class Actions:
 
 @dataclass(frozen=True)
 class Counts:
-    """The numbers of a status."""
+    """The replica counts of a status."""
 
     replicas: int = 0
     fully_labelled: int = 0
@@ -61,25 +61,25 @@ def reconcile(owner: Replicated, pods: Iterable[core.Pod], settled: bool, now: f
     if settled and not meta.is_deleting(owner):
         surplus = len(active) - wanted(owner)
         create = min(max(-surplus, 0), BURST)
-        delete = tuple(_surplus(active, min(surplus, BURST))) if surplus > 0 else ()
+        delete = tuple(_pods_to_delete(active, min(surplus, BURST))) if surplus > 0 else ()
     counts, look_again_s = count(owner, active, now)
     return Actions(claimed, create, delete, counts, look_again_s)
 
 
 def count(owner: Replicated, active: Sequence[core.Pod], now: float) -> tuple[Counts, float | None]:
     """The status numbers, and in how many seconds the next ready pod becomes available (None: none will)."""
-    wanted_labels = owner.spec.template.metadata.labels.items()
+    template_labels = owner.spec.template.metadata.labels.items()
     waits = [wait for pod in active if (wait := available_in(pod, owner.spec.minReadySeconds, now)) is not None]
     counts = Counts(
         replicas=len(active),
-        fully_labelled=sum(all(pod.metadata.labels.get(k) == v for k, v in wanted_labels) for pod in active),
+        fully_labelled=sum(all(pod.metadata.labels.get(k) == v for k, v in template_labels) for pod in active),
         ready=sum(meta.pod_is_ready(pod) for pod in active),
         available=sum(wait <= 0 for wait in waits),
     )
     return counts, min((wait for wait in waits if wait > 0), default=None)
 
 
-def _surplus(active: Sequence[core.Pod], number: int) -> list[core.Pod]:
+def _pods_to_delete(active: Sequence[core.Pod], number: int) -> list[core.Pod]:
     per_node = Counter(pod.spec.nodeName for pod in active)
     return sorted(active, key=lambda pod: deletion_rank(pod, per_node[pod.spec.nodeName]))[:number]
 

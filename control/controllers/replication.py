@@ -1,4 +1,4 @@
-"""ReplicationController and ReplicaSet: the loop around ``replicas.reconcile``."""
+"""The ReplicationController and ReplicaSet controllers: the control loop around ``replicas.py``."""
 
 import logging
 
@@ -14,7 +14,7 @@ log = logging.getLogger(__name__)
 
 
 class ReplicationBase(PodOwner):
-    """Keeps the pods of one kind of owner. Subclasses name the kind."""
+    """Manages the pods of one kind of owner. Subclasses set the kind."""
 
     async def sync(self, key: str) -> None:
         """See Controller.sync."""
@@ -42,16 +42,16 @@ class ReplicationBase(PodOwner):
             status.readyReplicas, status.availableReplicas = counts.ready, counts.available
         status.observedGeneration = owner.metadata.generation
         if failure is not None and not isinstance(failure, errors.Conflict | errors.Unavailable):
-            less = counts is not None and counts.replicas < wanted(owner)
-            reason = "FailedCreate" if less else "FailedDelete"
-            # The first message stays. Each has another pod's name, and a new status would start the next try at once.
+            too_few = counts is not None and counts.replicas < wanted(owner)
+            reason = "FailedCreate" if too_few else "FailedDelete"
+            # Keep the first message. Each one names another pod, and a new status would trigger an immediate retry.
             known = meta.find_condition(status.conditions, "ReplicaFailure")
             if known is None or known.reason != reason or owner.status.observedGeneration != status.observedGeneration:
                 meta.set_condition(status.conditions, "ReplicaFailure", "True", reason, failure.message)
         elif failure is None:
-            kept = [condition for condition in status.conditions if condition.type != "ReplicaFailure"]
+            others = [condition for condition in status.conditions if condition.type != "ReplicaFailure"]
             del status.conditions[:]
-            status.conditions.extend(kept)
+            status.conditions.extend(others)
         if updated.status != owner.status:
             try:
                 await self.client.update_status(updated)

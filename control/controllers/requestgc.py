@@ -1,4 +1,4 @@
-"""Delete requests for certificates that are over. ``ends_at`` is pure.
+"""The CSR cleaner: deletes old certificate signing requests. ``expires_at`` is pure.
 
 Source: Kubernetes' reference "Certificates and Certificate Signing Requests", lifecycle.
 """
@@ -16,7 +16,7 @@ DECIDED_S, PENDING_S = 3600, 24 * 3600
 
 
 def ends_at(request: CertificateSigningRequest) -> int:
-    """When a request may be deleted, in seconds since 1970."""
+    """When a request may be deleted, as Unix time."""
     decided = [condition.lastUpdateTime.seconds for condition in request.status.conditions]
     return max(decided) + DECIDED_S if decided else request.metadata.creationTimestamp.seconds + PENDING_S
 
@@ -33,7 +33,7 @@ class RequestGCController(Controller):
         self._requests.add_handler(self.enqueue_either)
 
     async def sync(self, key: str) -> None:
-        """Delete a request whose time has come, or look at it again then."""
+        """Delete a request that has expired, or requeue it for its expiry."""
         request = self._requests.get(key)
         if request is None:
             return
@@ -43,6 +43,6 @@ class RequestGCController(Controller):
             return
         try:
             await self.client.delete(CertificateSigningRequest, request.metadata.name)
-            log.info("deleted an old request for a certificate", extra={"request": request.metadata.name})
+            log.info("deleted an old certificate signing request", extra={"request": request.metadata.name})
         except errors.NotFound:
             return

@@ -1,4 +1,4 @@
-"""ResourceClaims: make those of pods from templates, and take devices back from pods that have ended."""
+"""The ResourceClaim controller: creates claims from templates, and deallocates the devices of terminated pods."""
 
 import logging
 
@@ -11,11 +11,11 @@ from protos.k8s.resource_v1_pb2 import ResourceClaim, ResourceClaimConsumerRefer
 log = logging.getLogger(__name__)
 
 POD, CLAIM = "pod ", "claim "
-"""The prefixes that tell the two kinds of keys in the queue apart."""
+"""The prefixes that distinguish the two kinds of keys in the queue."""
 
 
 def claim_for(pod: core.Pod, name: str, template: ResourceClaimTemplate) -> ResourceClaim:
-    """The claim that a pod gets from a template, for which it has this name. Pure."""
+    """The claim that a pod gets from a template. ``name`` is the name of the claim in the pod's spec. Pure."""
     claim = ResourceClaim()
     claim.metadata.CopyFrom(template.spec.metadata)
     claim.metadata.generateName, claim.metadata.namespace = f"{pod.metadata.name}-{name}-", pod.metadata.namespace
@@ -29,7 +29,7 @@ def claim_for(pod: core.Pod, name: str, template: ResourceClaimTemplate) -> Reso
 
 
 class ResourceClaimController(Controller):
-    """Looks at pods that claim devices, and at every claim."""
+    """Reconciles the pods that claim devices, and every claim."""
 
     name = "resource-claim"
 
@@ -56,11 +56,11 @@ class ResourceClaimController(Controller):
             self.queue.add(CLAIM + meta.key(new))
 
     async def sync(self, key: str) -> None:
-        """Make the missing claims of a pod, or check who uses a claim."""
+        """Create the missing claims of a pod, or check the consumers of a claim."""
         if key.startswith(POD):
             pod = self.pods.get(key.removeprefix(POD))
             if pod is not None and not meta.is_deleting(pod) and not meta.pod_is_finished(pod):
-                await self._make_claims(pod)
+                await self._create_claims(pod)
             return
         claim = self.claims.get(key.removeprefix(CLAIM))
         try:
@@ -69,56 +69,58 @@ class ResourceClaimController(Controller):
         except errors.NotFound:
             log.debug("claim was deleted meanwhile", extra={"claim": key})
 
-    async def _make_claims(self, pod: core.Pod) -> None:
-        """Make the claims, and write their names to the pod's status."""
+    async def _create_claims(self, pod: core.Pod) -> None:
+        """Create the claims, and write their names to the pod's status."""
         known = {name: claim_name for name, claim_name in devices.claim_names(pod).items() if claim_name}
-        for wanted in pod.spec.resourceClaims:
-            if wanted.resourceClaimTemplateName and wanted.name not in known:
-                known[wanted.name] = await self._claim(pod, wanted)
-        templated = {each.name for each in pod.spec.resourceClaims if each.resourceClaimTemplateName}
-        listed = [{"name": name, "resourceClaimName": known[name]} for name in known if name in templated]
-        body = {"metadata": {"uid": pod.metadata.uid}, "status": {"resourceClaimStatuses": listed}}
+        for pod_claim in pod.spec.resourceClaims:
+            if pod_claim.resourceClaimTemplateName and pod_claim.name not in known:
+                known[pod_claim.name] = await self._claim(pod, pod_claim)
+        templated = {entry.name for entry in pod.spec.resourceClaims if entry.resourceClaimTemplateName}
+        statuses = [{"name": name, "resourceClaimName": known[name]} for name in known if name in templated]
+        body = {"metadata": {"uid": pod.metadata.uid}, "status": {"resourceClaimStatuses": statuses}}
         await self.client.patch(
             core.Pod, pod.metadata.name, body, pod.metadata.namespace, patch_type="strategic", subresource="status"
         )
 
-    async def _claim(self, pod: core.Pod, wanted: core.PodResourceClaim) -> str:
-        """The name of a claim for the pod. One that was made before the controller was stopped is used."""
+    async def _claim(self, pod: core.Pod, pod_claim: core.PodResourceClaim) -> str:
+        """The name of a claim for the pod. A claim that was created before a controller restart is reused."""
         page = await self.client.list(ResourceClaim, pod.metadata.namespace)
         for claim in page.items:
-            is_ours = any(owner.uid == pod.metadata.uid for owner in claim.metadata.ownerReferences)
-            if is_ours and claim.metadata.annotations.get(devices.POD_CLAIM) == wanted.name:
+            is_owned = any(owner.uid == pod.metadata.uid for owner in claim.metadata.ownerReferences)
+            if is_owned and claim.metadata.annotations.get(devices.POD_CLAIM) == pod_claim.name:
                 return claim.metadata.name
         try:
             template = await self.client.get(
-                ResourceClaimTemplate, wanted.resourceClaimTemplateName, pod.metadata.namespace
+                ResourceClaimTemplate, pod_claim.resourceClaimTemplateName, pod.metadata.namespace
             )
         except errors.NotFound as err:
-            why = f'PodResourceClaim {wanted.name}: resource claim template "{wanted.resourceClaimTemplateName}"'
-            self.recorder.warning(pod, "FailedResourceClaimCreation", f"{why} not found")
-            raise errors.Unavailable(f"{why} not found") from err  # tried again: it may be created later
-        created = await self.client.create(claim_for(pod, wanted.name, template))
+            subject = (
+                f'PodResourceClaim {pod_claim.name}: resource claim template "{pod_claim.resourceClaimTemplateName}"'
+            )
+            self.recorder.warning(pod, "FailedResourceClaimCreation", f"{subject} not found")
+            raise errors.Unavailable(f"{subject} not found") from err  # retried, because it may be created later
+        created = await self.client.create(claim_for(pod, pod_claim.name, template))
         return created.metadata.name
 
     async def _check(self, claim: ResourceClaim) -> None:
-        """Take the devices back when no pod uses them any more. A claim from a template goes with its pod."""
-        left = [user for user in claim.status.reservedFor if await self._uses(claim.metadata.namespace, user)]
-        if len(left) < len(claim.status.reservedFor):
+        """Deallocate the devices when no pod uses them any more. A claim from a template is deleted with its pod."""
+        consumers = [user for user in claim.status.reservedFor if await self._uses(claim.metadata.namespace, user)]
+        if len(consumers) < len(claim.status.reservedFor):
             changed: ResourceClaim = meta.copy_of(claim)
             changed.status.ClearField("reservedFor")
-            changed.status.reservedFor.extend(left)
-            if not left:
+            changed.status.reservedFor.extend(consumers)
+            if not consumers:
                 changed.status.ClearField("allocation")
                 changed.status.ClearField("devices")
             claim = await self.client.update_status(changed)
-        elif meta.is_deleting(claim) and not left and claim.status.HasField("allocation"):
+        elif meta.is_deleting(claim) and not consumers and claim.status.HasField("allocation"):
             changed = meta.copy_of(claim)
             changed.status.ClearField("allocation")
             claim = await self.client.update_status(changed)
-        if not claim.status.HasField("allocation") and not left and meta.is_deleting(claim):
+        if not claim.status.HasField("allocation") and not consumers and meta.is_deleting(claim):
             await self.drop_finalizer(claim, devices.PROTECTION)
-        elif devices.POD_CLAIM in claim.metadata.annotations and not left and not meta.is_deleting(claim):
-            owner = next((each for each in claim.metadata.ownerReferences if each.kind == "Pod"), None)
+        elif devices.POD_CLAIM in claim.metadata.annotations and not consumers and not meta.is_deleting(claim):
+            owner = next((reference for reference in claim.metadata.ownerReferences if reference.kind == "Pod"), None)
             pod = self.pods.get(f"{claim.metadata.namespace}/{owner.name}") if owner is not None else None
             if pod is not None and owner is not None and pod.metadata.uid == owner.uid and meta.pod_is_finished(pod):
                 await self.client.delete(ResourceClaim, claim.metadata.name, claim.metadata.namespace)
@@ -128,7 +130,7 @@ class ResourceClaimController(Controller):
         if user.resource != "pods" or user.apiGroup:
             return True
         pod = self.pods.get(f"{namespace}/{user.name}")
-        if pod is None or pod.metadata.uid != user.uid:  # ask the server: the cache may be behind
+        if pod is None or pod.metadata.uid != user.uid:  # read from the server: the cache may be stale
             try:
                 pod = await self.client.get(core.Pod, user.name, namespace)
             except errors.NotFound:

@@ -29,11 +29,13 @@ class RevisionedOwner(PodOwner):
         adopted = orphans(owner, known)
         for revision in adopted:
             await self.adopt(owner, revision)
-        history = trace(owner, [*adopted, *(each for each in known if meta.is_controlled_by(each, owner))])
+        history = trace(
+            owner, [*adopted, *(candidate for candidate in known if meta.is_controlled_by(candidate, owner))]
+        )
         return history if history.stored else History(await self._write(owner, history.present), True, history.past)
 
     async def forget(self, owner: Revised, history: History, in_use: Collection[str]) -> None:
-        """Delete the revisions beyond the history limit. ``in_use``: names of revisions that pods are made from."""
+        """Delete the revisions beyond the history limit. ``in_use``: the names of revisions that pods still use."""
         for revision in surplus(owner, history, in_use):
             name, namespace = revision.metadata.name, revision.metadata.namespace
             try:
@@ -56,8 +58,8 @@ class RevisionedOwner(PodOwner):
     async def _write(self, owner: Revised, revision: apps.ControllerRevision) -> apps.ControllerRevision:
         """Store a revision.
 
-        Its name is a hash of its content. So if the name exists, the revision is ours and the cache was behind. Or it
-        belongs to a deleted predecessor of the owner: then it will be adopted or collected, and a later try succeeds.
+        Its name is a hash of its content. If the name exists, either the revision is the owner's and the cache was
+        stale, or it belongs to a deleted predecessor: then it will be adopted or collected, and a retry succeeds.
         """
         if revision.metadata.uid:
             return await self.client.update(revision)

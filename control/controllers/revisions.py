@@ -1,4 +1,4 @@
-"""The templates that a DaemonSet or StatefulSet has had, each in a ControllerRevision. Pure.
+"""The template history of a DaemonSet or StatefulSet, with one ControllerRevision for each template. Pure.
 
 A revision's data is the patch that restores its template; ``kubectl rollout undo`` applies it unchanged.
 """
@@ -17,7 +17,7 @@ from protos.k8s import apps_v1_pb2 as apps
 from protos.k8s import core_v1_pb2 as core
 
 HASH_LABEL = "controller-revision-hash"
-"""Label of revisions and pods: the template that they were made from."""
+"""The label of revisions and pods that identifies the template from which they were created."""
 
 CHANGE_CAUSE = "kubernetes.io/change-cause"
 """Annotation with the text that ``kubectl rollout history`` shows for a revision."""
@@ -27,10 +27,10 @@ Revised = apps.DaemonSet | apps.StatefulSet
 
 @dataclass(frozen=True)
 class History:
-    """``present``: the revision of the owner's current template. If it is not ``stored``, it is new or has a new
-    number.
+    """The revisions of one owner.
 
-    ``past``: the others, oldest first.
+    ``present`` is the revision of the current template; if it is not ``stored``, it is new or has a new number.
+    ``past`` holds the others, oldest first.
     """
 
     present: apps.ControllerRevision
@@ -51,7 +51,7 @@ class Measure:
     now: float
 
     def is_current(self, pod: core.Pod) -> bool:
-        """Whether the pod was made from the current template."""
+        """Whether the pod was created from the current template."""
         return bool(pod.metadata.labels.get(HASH_LABEL) == self.mark)
 
     def wait_s(self, pod: core.Pod) -> float | None:
@@ -67,12 +67,12 @@ class Measure:
 def trace(owner: Revised, revisions: Iterable[apps.ControllerRevision]) -> History:
     """Sort the owner's revisions. The current template gets the highest number, even if it had an earlier one."""
     known = sorted(revisions, key=lambda revision: (revision.revision, revision.metadata.name))
-    wanted = _patch(owner.spec.template)
-    same = next((revision for revision in reversed(known) if json.loads(revision.data.raw) == wanted), None)
+    desired = _patch(owner.spec.template)
+    same = next((revision for revision in reversed(known) if json.loads(revision.data.raw) == desired), None)
     past = tuple(revision for revision in known if revision is not same)
     number = max((revision.revision for revision in past), default=0) + 1
     if same is None:
-        return History(_make(owner, wanted, number), False, past)
+        return History(_new_revision(owner, desired, number), False, past)
     if same.revision >= number:
         return History(same, True, past)
     renumbered: apps.ControllerRevision = meta.copy_of(same)
@@ -105,14 +105,14 @@ def _patch(template: core.PodTemplateSpec) -> dict[str, Any]:
     return {"spec": {"template": {**encode(template), "$patch": "replace"}}}
 
 
-def _make(owner: Revised, patch: dict[str, Any], number: int) -> apps.ControllerRevision:
+def _new_revision(owner: Revised, patch: dict[str, Any], number: int) -> apps.ControllerRevision:
     data = json.dumps(patch, sort_keys=True, separators=(",", ":"), ensure_ascii=False).encode()
-    mark = short_hash(owner.DESCRIPTOR.name.encode() + data)
+    revision_hash = short_hash(owner.DESCRIPTOR.name.encode() + data)
     revision = apps.ControllerRevision(revision=number)
     revision.data.raw = data
-    revision.metadata.name = f"{owner.metadata.name}-{mark}"
+    revision.metadata.name = f"{owner.metadata.name}-{revision_hash}"
     revision.metadata.namespace = owner.metadata.namespace
-    revision.metadata.labels.update({**owner.spec.template.metadata.labels, HASH_LABEL: mark})
+    revision.metadata.labels.update({**owner.spec.template.metadata.labels, HASH_LABEL: revision_hash})
     if CHANGE_CAUSE in owner.metadata.annotations:
         revision.metadata.annotations[CHANGE_CAUSE] = owner.metadata.annotations[CHANGE_CAUSE]
     revision.metadata.ownerReferences.append(meta.owner_reference(owner))

@@ -1,4 +1,4 @@
-"""The decisions for a Deployment: replace pods of one template by pods of the next, a few at a time. Pure.
+"""The Deployment reconciler: replaces the pods of one template with pods of the next, a few at a time. Pure.
 
 A Deployment owns one ReplicaSet per template it has had. ``reconcile`` reads all of them and returns which to create,
 scale and delete. It plans one step, and is called again when that step has had its effect. The bounds are Kubernetes':
@@ -34,7 +34,7 @@ QUARTER = IntOrString(type=1, strVal="25%")
 class Actions:
     """The next actions for one Deployment.
 
-    ``scale`` holds (ReplicaSet, wanted replicas); ``revise`` is the newest ReplicaSet with the changes to write.
+    ``scale`` holds (ReplicaSet, desired replicas); ``revise`` is the newest ReplicaSet with the changes to write.
     """
 
     create: apps.ReplicaSet | None = None
@@ -55,7 +55,7 @@ def reconcile(deployment: apps.Deployment, owned: Iterable[apps.ReplicaSet], now
     status, look_again_s = status_of(deployment, current, old, now)
     if meta.is_deleting(deployment):
         return Actions(status=status)
-    new_set = _make(deployment, old, revision) if current is None and not deployment.spec.paused else None
+    new_set = _new_replica_set(deployment, old, revision) if current is None and not deployment.spec.paused else None
     scale = () if new_set is not None else tuple(_scale(deployment, current, old))
     revise = _revise(deployment, current, revision) if current is not None else None
     surplus = _surplus_history(deployment, old) if current is not None else ()
@@ -108,24 +108,26 @@ def _revision(current: apps.ReplicaSet | None, old: Iterable[apps.ReplicaSet]) -
     return revision_of(current) if current is not None and revision_of(current) > above else above + 1
 
 
-def _make(deployment: apps.Deployment, old: Sequence[apps.ReplicaSet], revision: int) -> apps.ReplicaSet | None:
+def _new_replica_set(
+    deployment: apps.Deployment, old: Sequence[apps.ReplicaSet], revision: int
+) -> apps.ReplicaSet | None:
     """The ReplicaSet of a new template. Recreate waits until the old pods are gone."""
     if _recreates(deployment) and any(rs.spec.replicas or rs.status.replicas for rs in old):
         return None
-    mark = template_hash(deployment)
+    hash_value = template_hash(deployment)
     rs = apps.ReplicaSet()
-    rs.metadata.name = f"{deployment.metadata.name}-{mark}"
+    rs.metadata.name = f"{deployment.metadata.name}-{hash_value}"
     rs.metadata.namespace = deployment.metadata.namespace
-    rs.metadata.labels.update({**deployment.spec.template.metadata.labels, HASH_LABEL: mark})
+    rs.metadata.labels.update({**deployment.spec.template.metadata.labels, HASH_LABEL: hash_value})
     rs.metadata.annotations.update({**_annotations(deployment, revision), DESIRED: str(bounds(deployment)[0])})
     rs.metadata.ownerReferences.append(meta.owner_reference(deployment))
     rs.spec.selector.CopyFrom(deployment.spec.selector)
-    rs.spec.selector.matchLabels[HASH_LABEL] = mark
+    rs.spec.selector.matchLabels[HASH_LABEL] = hash_value
     rs.spec.template.CopyFrom(deployment.spec.template)
-    rs.spec.template.metadata.labels[HASH_LABEL] = mark
+    rs.spec.template.metadata.labels[HASH_LABEL] = hash_value
     rs.spec.minReadySeconds = deployment.spec.minReadySeconds
-    wanted, surge, _ = bounds(deployment)
-    rs.spec.replicas = max(0, min(wanted, wanted + surge - sum(one.spec.replicas for one in old)))
+    desired, surge, _ = bounds(deployment)
+    rs.spec.replicas = max(0, min(desired, desired + surge - sum(old_set.spec.replicas for old_set in old)))
     return rs
 
 
@@ -143,7 +145,7 @@ def _revise(deployment: apps.Deployment, current: apps.ReplicaSet, revision: int
     return None if meta.equal(revised, current) else revised
 
 
-# -- numbers -----------------------------------------------------------------------------------------------------
+# -- scaling -----------------------------------------------------------------------------------------------------
 
 
 def _recreates(deployment: apps.Deployment) -> bool:
@@ -151,72 +153,74 @@ def _recreates(deployment: apps.Deployment) -> bool:
 
 
 def bounds(deployment: apps.Deployment) -> tuple[int, int, int]:
-    """(replicas, most above them, most unavailable ones). The limits are never both 0: a rollout would stop."""
-    wanted = deployment.spec.replicas if deployment.spec.HasField("replicas") else 1
+    """(replicas, maxSurge, maxUnavailable). The limits are never both 0, because a rollout could not proceed."""
+    desired = deployment.spec.replicas if deployment.spec.HasField("replicas") else 1
     if _recreates(deployment):
-        return wanted, 0, wanted
+        return desired, 0, desired
     rolling = deployment.spec.strategy.rollingUpdate
-    surge = share(rolling.maxSurge if rolling.HasField("maxSurge") else QUARTER, wanted)
-    missing = share(rolling.maxUnavailable if rolling.HasField("maxUnavailable") else QUARTER, wanted, math.floor)
-    if not surge and not missing:
-        missing = 1
-    return wanted, surge, min(missing, wanted)
+    surge = share(rolling.maxSurge if rolling.HasField("maxSurge") else QUARTER, desired)
+    max_unavailable = share(
+        rolling.maxUnavailable if rolling.HasField("maxUnavailable") else QUARTER, desired, math.floor
+    )
+    if not surge and not max_unavailable:
+        max_unavailable = 1
+    return desired, surge, min(max_unavailable, desired)
 
 
 def _scale(
     deployment: apps.Deployment, current: apps.ReplicaSet | None, old: Sequence[apps.ReplicaSet]
 ) -> Iterable[tuple[apps.ReplicaSet, int]]:
     """Plan one step: scale up first, and down as far as the available pods allow."""
-    wanted, surge, missing = bounds(deployment)
+    desired, surge, max_unavailable = bounds(deployment)
     active = [rs for rs in (*old, current) if rs is not None and rs.spec.replicas]
-    if len(active) > 1 and not _recreates(deployment) and any(_resized(rs, wanted) for rs in active):
-        yield from zip(active, _shares(active, wanted + surge if wanted else 0), strict=True)
+    if len(active) > 1 and not _recreates(deployment) and any(_was_resized(rs, desired) for rs in active):
+        yield from zip(active, _proportional_sizes(active, desired + surge if desired else 0), strict=True)
         return
     if current is None:
         yield from ((rs, 0) for rs in old if rs.spec.replicas and _recreates(deployment) and not deployment.spec.paused)
         return
     if deployment.spec.paused:
         yield from (
-            [(current, wanted)] if not any(rs.spec.replicas for rs in old) and current.spec.replicas != wanted else []
+            [(current, desired)] if not any(rs.spec.replicas for rs in old) and current.spec.replicas != desired else []
         )
         return
     total = current.spec.replicas + sum(rs.spec.replicas for rs in old)
-    target = wanted
-    if current.spec.replicas < wanted:
-        target = min(wanted, current.spec.replicas + max(0, wanted + surge - total))
+    target = desired
+    if current.spec.replicas < desired:
+        target = min(desired, current.spec.replicas + max(0, desired + surge - total))
     if target != current.spec.replicas:
         yield current, target
-    yield from _shrink(current, old, wanted - missing, total)
+    yield from _scale_down_old(current, old, desired - max_unavailable, total)
 
 
-def _resized(rs: apps.ReplicaSet, wanted: int) -> bool:
+def _was_resized(rs: apps.ReplicaSet, desired: int) -> bool:
     """Whether the deployment had another size when ``rs`` was last scaled."""
-    return rs.metadata.annotations.get(DESIRED, str(wanted)) != str(wanted)
+    return rs.metadata.annotations.get(DESIRED, str(desired)) != str(desired)
 
 
-def _shares(active: Sequence[apps.ReplicaSet], size: int) -> Sequence[int]:
+def _proportional_sizes(active: Sequence[apps.ReplicaSet], size: int) -> Sequence[int]:
     """Split ``size`` in proportion to current replicas: a stuck rollout does not get all of a growing deployment."""
     total = sum(rs.spec.replicas for rs in active)
     shares = [rs.spec.replicas * size // total for rs in active]
-    by_rest = sorted(range(len(active)), key=lambda i: -(active[i].spec.replicas * size % total))
-    for i in by_rest[: size - sum(shares)]:
+    by_remainder = sorted(range(len(active)), key=lambda i: -(active[i].spec.replicas * size % total))
+    for i in by_remainder[: size - sum(shares)]:
         shares[i] += 1
     return shares
 
 
-def _shrink(
+def _scale_down_old(
     current: apps.ReplicaSet, old: Sequence[apps.ReplicaSet], available_min: int, total: int
 ) -> Iterable[tuple[apps.ReplicaSet, int]]:
     """Scale down old ReplicaSets, oldest first: unavailable pods go first, available ones within ``available_min``."""
     unavailable_new = current.spec.replicas - current.status.availableReplicas
-    room = total - available_min - unavailable_new
+    budget = total - available_min - unavailable_new
     spare = current.status.availableReplicas + sum(rs.status.availableReplicas for rs in old) - available_min
     for rs in old:
         if not rs.spec.replicas:
             continue
-        broken = min(max(rs.spec.replicas - rs.status.availableReplicas, 0), max(room, 0))
-        healthy = min(rs.spec.replicas - broken, max(spare, 0), max(room - broken, 0))
-        room, spare = room - broken - healthy, spare - healthy
+        broken = min(max(rs.spec.replicas - rs.status.availableReplicas, 0), max(budget, 0))
+        healthy = min(rs.spec.replicas - broken, max(spare, 0), max(budget - broken, 0))
+        budget, spare = budget - broken - healthy, spare - healthy
         if broken or healthy:
             yield rs, rs.spec.replicas - broken - healthy
 
@@ -234,20 +238,20 @@ def status_of(
     deployment: apps.Deployment, current: apps.ReplicaSet | None, old: Sequence[apps.ReplicaSet], now: float
 ) -> tuple[apps.DeploymentStatus, float | None]:
     """The status, and in how many seconds the progress deadline passes (None: it cannot)."""
-    every = [*old, *([current] if current is not None else [])]
-    wanted, _, missing = bounds(deployment)
+    all_sets = [*old, *([current] if current is not None else [])]
+    desired, _, max_unavailable = bounds(deployment)
     status = apps.DeploymentStatus(
         observedGeneration=deployment.metadata.generation,
-        replicas=sum(rs.status.replicas for rs in every),
+        replicas=sum(rs.status.replicas for rs in all_sets),
         updatedReplicas=current.status.replicas if current is not None else 0,
-        readyReplicas=sum(rs.status.readyReplicas for rs in every),
-        availableReplicas=sum(rs.status.availableReplicas for rs in every),
+        readyReplicas=sum(rs.status.readyReplicas for rs in all_sets),
+        availableReplicas=sum(rs.status.availableReplicas for rs in all_sets),
     )
-    status.unavailableReplicas = max(0, wanted - status.availableReplicas)
+    status.unavailableReplicas = max(0, desired - status.availableReplicas)
     if deployment.status.HasField("collisionCount"):
         status.collisionCount = deployment.status.collisionCount
     status.conditions.extend(deployment.status.conditions)
-    enough = status.availableReplicas >= wanted - missing
+    enough = status.availableReplicas >= desired - max_unavailable
     _condition(
         status,
         "Available",
@@ -256,41 +260,41 @@ def status_of(
         f"Deployment {'has' if enough else 'does not have'} minimum availability.",
         now,
     )
-    _copy_failure(status, every, now)
-    return status, _progress(deployment, status, current, wanted, now)
+    _copy_failure(status, all_sets, now)
+    return status, _progress(deployment, status, current, desired, now)
 
 
 def _copy_failure(status: apps.DeploymentStatus, sets: Sequence[apps.ReplicaSet], now: float) -> None:
     """Copy the ReplicaFailure condition of the newest ReplicaSet that has one, for example because of a quota."""
     failures = [meta.find_condition(rs.status.conditions, FAILURE) for rs in sets]
-    failure = next((one for one in reversed(failures) if one is not None), None)
+    failure = next((condition for condition in reversed(failures) if condition is not None), None)
     if failure is not None:
         _condition(status, FAILURE, True, failure.reason, failure.message, now)
     else:
-        kept = [condition for condition in status.conditions if condition.type != FAILURE]
+        others = [condition for condition in status.conditions if condition.type != FAILURE]
         del status.conditions[:]
-        status.conditions.extend(kept)
+        status.conditions.extend(others)
 
 
-def complete(status: apps.DeploymentStatus, wanted: int) -> bool:
+def complete(status: apps.DeploymentStatus, desired: int) -> bool:
     """Whether every pod is of the current template and available."""
-    return status.updatedReplicas == status.replicas == status.availableReplicas == wanted
+    return status.updatedReplicas == status.replicas == status.availableReplicas == desired
 
 
 def _progress(
     deployment: apps.Deployment,
     status: apps.DeploymentStatus,
     current: apps.ReplicaSet | None,
-    wanted: int,
+    desired: int,
     now: float,
 ) -> float | None:
     name = current.metadata.name if current is not None else deployment.metadata.name
-    if current is not None and complete(status, wanted):
+    if current is not None and complete(status, desired):
         message = f'ReplicaSet "{name}" has successfully progressed.'
         _condition(status, "Progressing", True, "NewReplicaSetAvailable", message, now)
         return None
     before = meta.find_condition(deployment.status.conditions, "Progressing")
-    if before is None or _moved(deployment.status, status) or before.reason == "NewReplicaSetAvailable":
+    if before is None or _has_progressed(deployment.status, status) or before.reason == "NewReplicaSetAvailable":
         message = f'ReplicaSet "{name}" is progressing.'
         _condition(status, "Progressing", True, "ReplicaSetUpdated", message, now, touch=True)
         before = meta.find_condition(status.conditions, "Progressing")
@@ -307,7 +311,7 @@ def _progress(
     return left
 
 
-def _moved(old: apps.DeploymentStatus, new: apps.DeploymentStatus) -> bool:
+def _has_progressed(old: apps.DeploymentStatus, new: apps.DeploymentStatus) -> bool:
     """Whether the rollout has progressed: more updated, ready or available pods, or fewer old ones."""
     was = (old.updatedReplicas, old.readyReplicas, old.availableReplicas, old.updatedReplicas - old.replicas)
     now = (new.updatedReplicas, new.readyReplicas, new.availableReplicas, new.updatedReplicas - new.replicas)
@@ -315,10 +319,10 @@ def _moved(old: apps.DeploymentStatus, new: apps.DeploymentStatus) -> bool:
 
 
 def _condition(
-    status: apps.DeploymentStatus, type_: str, true: bool, reason: str, message: str, now: float, touch: bool = False
+    status: apps.DeploymentStatus, type_: str, is_true: bool, reason: str, message: str, now: float, touch: bool = False
 ) -> None:
     """Set a condition. Its lastUpdateTime changes with the condition, or always if ``touch`` is set."""
-    changed = meta.set_condition(status.conditions, type_, "True" if true else "False", reason, message)
+    changed = meta.set_condition(status.conditions, type_, "True" if is_true else "False", reason, message)
     if changed or touch:
         condition = meta.find_condition(status.conditions, type_)
         if condition is not None:

@@ -1,4 +1,4 @@
-"""How many replicas an autoscaled workload needs, given what its pods use. Pure.
+"""The replica calculator: how many replicas an autoscaled workload needs, given the usage of its pods. Pure.
 
 Source: kubernetes.io, Horizontal Pod Autoscaling, "Algorithm details".
 """
@@ -18,9 +18,9 @@ from protos.k8s import core_v1_pb2 as core
 from protos.k8s.metrics_v1beta1_pb2 import PodMetrics
 
 TOLERANCE = "0.1"
-"""How far usage may differ from the target, as a share of it, before the number of replicas changes."""
+"""How far usage may differ from the target, as a fraction of it, before the number of replicas changes."""
 INITIALIZATION_S = 300
-"""A pod that is not ready counts as starting for this long after its start: its processor time is not used. Seconds."""
+"""For this many seconds after its start, a pod that is not ready counts as starting, and its CPU usage is ignored."""
 FIRST_READINESS_S = 30
 """An older pod whose last change to unready was within this time after its start was never ready, seconds."""
 
@@ -35,12 +35,11 @@ TARGETS = {
 """The targets that a metric of each type can have."""
 
 Values = Mapping[str, Fraction]
-"""The values that another program measured for one metric, by the name of the object; an external metric has no
-object."""
+"""The values of one custom or external metric, by the name of the object; an external metric has no object."""
 
 
 class Unmeasured(Exception):
-    """A metric has no value now. The text says why; ``reason`` says it in one word."""
+    """A metric currently has no value. ``reason`` is the reason for the event and the condition."""
 
     def __init__(self, reason: str, message: str) -> None:
         super().__init__(message)
@@ -49,7 +48,7 @@ class Unmeasured(Exception):
 
 @dataclass(frozen=True)
 class Proposal:
-    """How many replicas one metric asks for, what was measured, and the metric's name for messages."""
+    """The replica count that one metric proposes, the measured value, and the metric's name for messages."""
 
     replicas: int
     measured: autoscaling.MetricStatus
@@ -60,7 +59,7 @@ class Load(NamedTuple):
     """One pod's usage, target and request (0 when the target is an amount)."""
 
     used: Fraction
-    wanted: Fraction
+    target: Fraction
     requested: Fraction
 
 
@@ -73,21 +72,21 @@ def propose(
     now: float,
     values: Values | None = None,
 ) -> Proposal:
-    """How many replicas one metric of ``spec`` asks for. ``usage``: by pod name. Raises Unmeasured.
+    """The replica count that one metric of ``spec`` proposes. ``usage`` is by pod name. Raises MetricUnavailable.
 
-    ``values``: what another program measured for it; only metrics of types other than (Container)Resource need that.
+    ``values`` is only needed for custom and external metrics, that is, types other than (Container)Resource.
     """
     active, target = [pod for pod in pods if is_active(pod)], _part(metric, metric).target
     if not any(target.HasField(name) for name in TARGETS[metric.type]):
         raise Unmeasured(f"FailedGet{metric.type}Metric", f"its target has no {' or '.join(TARGETS[metric.type])}")
     if metric.type in ("Object", "External"):
         return _shared(spec.behavior, metric, replicas, active, sum((values or {}).values(), Fraction(0)))
-    known, starting, silent = _loads(metric, active, usage, now, values or {})
+    known, starting, missing = _loads(metric, active, usage, now, values or {})
     if not known:
-        why = f"no pod that is ready tells how much {_name(metric)} it uses"
-        raise Unmeasured(f"FailedGet{metric.type}Metric", why)
-    wished = _replicas(spec.behavior, replicas, known, starting, silent)
-    return Proposal(wished, _status(metric, known), _title(metric))
+        message = f"no ready pod has reported its {_name(metric)} usage"
+        raise Unmeasured(f"FailedGet{metric.type}Metric", message)
+    proposed = _replicas(spec.behavior, replicas, known, starting, missing)
+    return Proposal(proposed, _status(metric, known), _title(metric))
 
 
 def _loads(
@@ -97,10 +96,10 @@ def _loads(
     now: float,
     values: Values,
 ) -> tuple[list[Load], list[Load], list[Load]]:
-    """The loads of the pods that are known, those of pods that start, and of pods that tell nothing."""
+    """The loads of the pods that have metrics, of pods that are starting, and of pods whose metrics are missing."""
     known: list[Load] = []
     starting: list[Load] = []
-    silent: list[Load] = []
+    missing: list[Load] = []
     source, only = _part(metric, metric), metric.containerResource.container
     for pod in pods:
         name, is_early = pod.metadata.name, pod.status.phase == "Pending"
@@ -113,10 +112,10 @@ def _loads(
         if is_early:
             starting.append(load)
         elif used is None:
-            silent.append(load)
+            missing.append(load)
         else:
             known.append(load._replace(used=used))
-    return known, starting, silent
+    return known, starting, missing
 
 
 def _part(metric: autoscaling.MetricSpec, message: autoscaling.MetricSpec | autoscaling.MetricStatus) -> Any:
@@ -125,24 +124,24 @@ def _part(metric: autoscaling.MetricSpec, message: autoscaling.MetricSpec | auto
 
 
 def _amount(target: autoscaling.MetricTarget) -> Load:
-    """The load of a pod that should use as much as the target says."""
+    """The load of a pod whose target is an average value."""
     return Load(Fraction(0), parse(target.averageValue.string), Fraction(0))
 
 
 def _used(measured: PodMetrics, name: str, only: str) -> Fraction:
-    """A pod's usage of a resource, or that of ``only`` one container."""
-    counted = (each for each in measured.containers if only in ("", each.name))
-    return sum((resource_value(each.usage, name) for each in counted), Fraction(0))
+    """A pod's usage of a resource, or that of the container ``only``."""
+    counted = (container for container in measured.containers if only in ("", container.name))
+    return sum((resource_value(container.usage, name) for container in counted), Fraction(0))
 
 
 def _load(pod: core.Pod, name: str, target: autoscaling.MetricTarget, only: str) -> Load:
-    """The target and the request of a pod, or of ``only`` one container. Raises Unmeasured."""
+    """The target and the request of a pod, or of the container ``only``. Raises MetricUnavailable."""
     if not target.HasField("averageUtilization"):
         return _amount(target)
     if pod.spec.resources.requests and not only:
         if not (total := Fraction(pod_requests(pod).get(name, 0), 1000 if name == "cpu" else 1)):
-            why = f"missing pod-level request for {name} in Pod {pod.metadata.name}"
-            raise Unmeasured("FailedGetResourceMetric", why)
+            message = f"missing pod-level request for {name} in Pod {pod.metadata.name}"
+            raise Unmeasured("FailedGetResourceMetric", message)
         return Load(Fraction(0), total * target.averageUtilization / 100, total)
     sidecars = (spec for spec in pod.spec.initContainers if spec.restartPolicy == "Always")
     counted = [spec for spec in (*sidecars, *pod.spec.containers) if only in ("", spec.name)]
@@ -152,8 +151,8 @@ def _load(pod: core.Pod, name: str, target: autoscaling.MetricTarget, only: str)
     requested = Fraction(0)
     for spec in counted:
         if not (value := resource_value(spec.resources.requests, name)):
-            why = f"missing request for {name} in container {spec.name} of Pod {pod.metadata.name}"
-            raise Unmeasured(reason, why)
+            message = f"missing request for {name} in container {spec.name} of Pod {pod.metadata.name}"
+            raise Unmeasured(reason, message)
         requested += value
     return Load(Fraction(0), requested * target.averageUtilization / 100, requested)
 
@@ -168,22 +167,22 @@ def _shared(
     """The proposal for a value that belongs to all pods together, such as the length of a queue."""
     source = _part(metric, metric)
     by_pod = source.target.HasField("averageValue")
-    wanted = parse(source.target.averageValue.string) * replicas if by_pod else parse(source.target.value.string)
-    ratio = value / wanted
+    target = parse(source.target.averageValue.string) * replicas if by_pod else parse(source.target.value.string)
+    ratio = value / target
     ready = replicas if by_pod else sum(pod.status.phase == "Running" and meta.pod_is_ready(pod) for pod in pods)
-    wished = replicas if abs(ratio - 1) <= _tolerance(behavior, ratio > 1) else math.ceil(ratio * ready)
+    proposed = replicas if abs(ratio - 1) <= _tolerance(behavior, ratio > 1) else math.ceil(ratio * ready)
     status = autoscaling.MetricStatus(type=metric.type)
     part = _part(metric, status)
     part.metric.CopyFrom(source.metric)
     if metric.type == "Object":
         part.describedObject.CopyFrom(source.describedObject)
-    shown = part.current.averageValue if by_pod else part.current.value
-    shown.string = _thousandths(value / replicas if by_pod else value)
-    return Proposal(wished, status, _title(metric))
+    current = part.current.averageValue if by_pod else part.current.value
+    current.string = _format_milli(value / replicas if by_pod else value)
+    return Proposal(proposed, status, _title(metric))
 
 
 def _is_starting(pod: core.Pod, measured: PodMetrics, now: float) -> bool:
-    """Whether the pod is starting, so that its processor time does not show what it will use when it serves."""
+    """Whether the pod is starting, so that its CPU usage is not representative."""
     ready = meta.find_condition(pod.status.conditions, "Ready")
     if ready is None or not pod.status.HasField("startTime"):
         return True
@@ -198,18 +197,19 @@ def _replicas(
     replicas: int,
     known: Sequence[Load],
     starting: Sequence[Load],
-    silent: Sequence[Load],
+    missing: Sequence[Load],
 ) -> int:
-    """The replicas with which each pod would use what it should. Unknown values are assumed so that they reduce the
-    change."""
+    """The replica count at which each pod would meet its target. Unknown values are assumed to dampen the change."""
     up = _ratio(known) > 1
-    guessed = [*starting, *silent] if up else [load._replace(used=max(load.requested, load.wanted)) for load in silent]
-    loads = [*known, *guessed]
+    assumed = (
+        [*starting, *missing] if up else [load._replace(used=max(load.requested, load.target)) for load in missing]
+    )
+    loads = [*known, *assumed]
     ratio = _ratio(loads)
     if abs(ratio - 1) <= _tolerance(behavior, up) or (ratio > 1) != up:
         return replicas
-    wished = math.ceil(ratio * len(loads))
-    return max(wished, replicas) if up else min(wished, replicas)
+    proposed = math.ceil(ratio * len(loads))
+    return max(proposed, replicas) if up else min(proposed, replicas)
 
 
 def _tolerance(behavior: autoscaling.HorizontalPodAutoscalerBehavior, up: bool) -> Fraction:
@@ -218,16 +218,16 @@ def _tolerance(behavior: autoscaling.HorizontalPodAutoscalerBehavior, up: bool) 
 
 
 def _ratio(loads: Iterable[Load]) -> Fraction:
-    """The pods' usage as a share of their target."""
+    """The pods' usage as a fraction of their target."""
     loads = list(loads)
-    return sum((load.used for load in loads), Fraction(0)) / sum((load.wanted for load in loads), Fraction(0))
+    return sum((load.used for load in loads), Fraction(0)) / sum((load.target for load in loads), Fraction(0))
 
 
 def _status(metric: autoscaling.MetricSpec, known: Sequence[Load]) -> autoscaling.MetricStatus:
     """The pods' average usage."""
     used, status = sum((load.used for load in known), Fraction(0)), autoscaling.MetricStatus(type=metric.type)
     source, reported = _part(metric, metric), _part(metric, status)
-    reported.current.averageValue.string = _thousandths(used / len(known))
+    reported.current.averageValue.string = _format_milli(used / len(known))
     if metric.type == "Pods":
         reported.metric.CopyFrom(source.metric)
         return status
@@ -239,7 +239,7 @@ def _status(metric: autoscaling.MetricSpec, known: Sequence[Load]) -> autoscalin
     return status
 
 
-def _thousandths(value: Fraction) -> str:
+def _format_milli(value: Fraction) -> str:
     return format_value(Fraction(int(value * 1000), 1000))
 
 
@@ -251,7 +251,7 @@ def _name(metric: autoscaling.MetricSpec) -> str:
 
 
 def _title(metric: autoscaling.MetricSpec) -> str:
-    """The metric in Kubernetes' messages."""
+    """The metric as it is named in Kubernetes' messages."""
     name, source = _name(metric), _part(metric, metric)
     if metric.type == "Object":
         return f"{source.describedObject.kind} metric {name}"

@@ -1,7 +1,7 @@
-"""The decisions for a CronJob: create Jobs on a schedule. Pure.
+"""The CronJob reconciler: creates Jobs on a schedule. Pure.
 
-A job's name contains the minute that it was due. So a controller that was killed before it could record the start does
-not start the job twice.
+A job's name contains the minute at which it was due, so a controller that was killed before it could record the start
+does not start the job twice.
 """
 
 import re
@@ -17,7 +17,7 @@ from protos.k8s import core_v1_pb2 as core
 
 DUE_AT = "batch.kubernetes.io/cronjob-scheduled-timestamp"
 MANUAL = "cronjob.kubernetes.io/instantiate"
-"""Annotation of a job that a user made from the CronJob by hand. Only the history limits count it."""
+"""Annotation of a job that a user created manually from the CronJob. Only the history limits count it."""
 
 ZONE_PREFIX = re.compile(r"(?:CRON_)?TZ=(\S+) +")
 
@@ -61,22 +61,22 @@ def reconcile(owner: batch.CronJob, jobs: Sequence[batch.Job], now: float, delet
     active = [job for job in jobs if not finished(job) and MANUAL not in job.metadata.annotations]
     delete = [*_surplus(jobs, "Complete", owner.spec.successfulJobsHistoryLimit)]
     delete += _surplus(jobs, "Failed", owner.spec.failedJobsHistoryLimit)
-    status, news = _status(owner, jobs, active), [*_job_events(owner, jobs, deleted)]
+    status, events = _status(owner, jobs, active), [*_job_events(owner, jobs, deleted)]
     if meta.is_deleting(owner):
-        return Actions(delete, None, status, news)
+        return Actions(delete, None, status, events)
     schedule, warnings = _schedule(owner.spec, now)
-    news += warnings
+    events += warnings
     if schedule is None:
-        return Actions(delete, None, status, news)
-    due, doubts = _due(owner, schedule, now)
+        return Actions(delete, None, status, events)
+    due, due_events = _due(owner, schedule, now)
     if due is not None and active and owner.spec.concurrencyPolicy == "Forbid":
-        due, doubts = None, [ALREADY_ACTIVE]
+        due, due_events = None, [ALREADY_ACTIVE]
     if due is not None:
         delete += active if owner.spec.concurrencyPolicy == "Replace" else []
         status.lastScheduleTime.seconds = due
     create = new_job(owner, due) if due is not None else None
     following = schedule.next_after(now)
-    return Actions(delete, create, status, news + doubts, following - now if following is not None else None)
+    return Actions(delete, create, status, events + due_events, following - now if following is not None else None)
 
 
 def _schedule(spec: batch.CronJobSpec, now: float) -> tuple[cron.Schedule | None, list[News]]:
@@ -107,7 +107,7 @@ def _schedule(spec: batch.CronJobSpec, now: float) -> tuple[cron.Schedule | None
 
 
 def _due(owner: batch.CronJob, schedule: cron.Schedule, now: float) -> tuple[int | None, list[News]]:
-    """The latest start that has not been made and is not too late, and the events to record about missed ones."""
+    """The latest scheduled time that has not run and is not too late, and the events to record about missed ones."""
     since: float = max(owner.status.lastScheduleTime.seconds, owner.metadata.creationTimestamp.seconds)
     due = schedule.last_between(since, now)
     if owner.spec.HasField("startingDeadlineSeconds"):
@@ -120,7 +120,7 @@ def _due(owner: batch.CronJob, schedule: cron.Schedule, now: float) -> tuple[int
 
 
 def new_job(owner: batch.CronJob, due: int) -> batch.Job:
-    """The job that was due at ``due``, seconds since 1970."""
+    """The job that was due at the Unix time ``due``."""
     template = owner.spec.jobTemplate
     job = batch.Job(spec=template.spec)
     job.metadata.name = f"{owner.metadata.name}-{due // 60}"
@@ -131,24 +131,24 @@ def new_job(owner: batch.CronJob, due: int) -> batch.Job:
     return job
 
 
-def _surplus(jobs: Iterable[batch.Job], end: str, limit: int) -> Sequence[batch.Job]:
+def _surplus(jobs: Iterable[batch.Job], condition: str, limit: int) -> Sequence[batch.Job]:
     """Finished jobs beyond the history limit, oldest first."""
-    ended = [job for job in jobs if finished(job) == end and not meta.is_deleting(job)]
-    ended.sort(key=lambda job: (job.status.startTime.seconds, job.metadata.name))
-    return ended[: max(0, len(ended) - limit)]
+    done = [job for job in jobs if finished(job) == condition and not meta.is_deleting(job)]
+    done.sort(key=lambda job: (job.status.startTime.seconds, job.metadata.name))
+    return done[: max(0, len(done) - limit)]
 
 
 def _job_events(owner: batch.CronJob, jobs: Iterable[batch.Job], deleted: Container[str]) -> Iterable[News]:
     """Events for the differences between the jobs and the list of active jobs in the status."""
-    listed = {reference.uid: reference.name for reference in owner.status.active}
+    active = {reference.uid: reference.name for reference in owner.status.active}
     for job in jobs:
-        name, annotations, end = job.metadata.name, job.metadata.annotations, finished(job)
-        if listed.pop(job.metadata.uid, None) is not None:
-            if end:
-                yield News("Normal", "SawCompletedJob", f"Saw completed job: {name}, condition: {end}")
-        elif not end and (MANUAL in annotations or DUE_AT not in annotations):
+        name, annotations, condition = job.metadata.name, job.metadata.annotations, finished(job)
+        if active.pop(job.metadata.uid, None) is not None:
+            if condition:
+                yield News("Normal", "SawCompletedJob", f"Saw completed job: {name}, condition: {condition}")
+        elif not condition and (MANUAL in annotations or DUE_AT not in annotations):
             yield News("Warning", "UnexpectedJob", f"Saw a job that the controller did not create or forgot: {name}")
-    for uid, name in listed.items():
+    for uid, name in active.items():
         if uid not in deleted:
             yield News("Normal", "MissingJob", f"Active job went missing: {name}")
 

@@ -1,4 +1,4 @@
-"""LoadBalancer services: assign addresses from a range that every node's proxy listens on. ``plan_address`` is pure."""
+"""The load balancer controller: assigns addresses from a range that every proxy serves. ``plan_address`` is pure."""
 
 import ipaddress
 import logging
@@ -17,7 +17,7 @@ Network = ipaddress.IPv4Network | ipaddress.IPv6Network
 
 @dataclass(frozen=True)
 class Assignment:
-    """The address a service should have, or None. ``problem`` says why it cannot have the one it needs."""
+    """The address that a service should have, or None. ``problem`` explains why it cannot be assigned one."""
 
     address: str | None
     problem: str = ""
@@ -26,38 +26,38 @@ class Assignment:
 def plan_address(service: core.Service, taken: Iterable[str], network: Network) -> Assignment:
     """Which address ``service`` gets. ``taken``: those of other services.
 
-    It gets the one it asks for (spec.loadBalancerIP); else it keeps the one it has, if that is still in the range; else
-    it gets the first free one.
+    It gets the address that it requests (spec.loadBalancerIP). Otherwise it keeps its current address if that is still
+    in the range, or gets the first free one.
     """
     if service.spec.type != "LoadBalancer" or meta.is_deleting(service):
         return Assignment(None)
-    used, asked = set(taken), service.spec.loadBalancerIP
+    used, requested = set(taken), service.spec.loadBalancerIP
     held = [entry.ip for entry in service.status.loadBalancer.ingress]
-    if asked:
-        return _asked(asked, used, network)
-    if held and held[0] not in used and _inside(held[0], network):
+    if requested:
+        return _assign_requested(requested, used, network)
+    if held and held[0] not in used and _is_in_network(held[0], network):
         return Assignment(held[0])
     free = next((str(address) for address in network.hosts() if str(address) not in used), None)
     return Assignment(free, "" if free else f"no address is left in {network}")
 
 
-def _asked(asked: str, used: set[str], network: Network) -> Assignment:
-    if not _inside(asked, network):
-        return Assignment(None, f"the requested address {asked} is not in {network}")
-    if asked in used:
-        return Assignment(None, f"the requested address {asked} belongs to another service")
-    return Assignment(asked)
+def _assign_requested(requested: str, used: set[str], network: Network) -> Assignment:
+    if not _is_in_network(requested, network):
+        return Assignment(None, f"the requested address {requested} is not in {network}")
+    if requested in used:
+        return Assignment(None, f"the requested address {requested} belongs to another service")
+    return Assignment(requested)
 
 
-def _inside(text: str, network: Network) -> bool:
+def _is_in_network(text: str, network: Network) -> bool:
     try:
         return ipaddress.ip_address(text) in network
     except ValueError:
         return False
 
 
-def _balanced(service: core.Service) -> list[str]:
-    """Index the services that want or have an address."""
+def _load_balancer_index(service: core.Service) -> list[str]:
+    """Index the services that need or have an address."""
     return [""] if service.spec.type == "LoadBalancer" or service.status.loadBalancer.ingress else []
 
 
@@ -71,7 +71,7 @@ class ServiceLBController(Controller):
         super().__init__(env)
         self.network = ipaddress.ip_network(cidr)
         self.services = env.informer(core.Service)
-        self.services.add_index("balanced", _balanced)
+        self.services.add_index("balanced", _load_balancer_index)
         self.services.add_handler(self._changed)
         # Addresses that were assigned and that the watch may not show yet.
         self._assigned: dict[str, str] = {}
@@ -80,7 +80,7 @@ class ServiceLBController(Controller):
     def _changed(self, old: core.Service | None, new: core.Service | None) -> None:
         if new is None and old is not None:
             self._assigned.pop(meta.key(old), None)
-            if _balanced(old):
+            if _load_balancer_index(old):
                 self._retry_waiting()
         self.enqueue_either(old, new)
 
@@ -93,7 +93,7 @@ class ServiceLBController(Controller):
         """Assign or release the address of service ``key``. A service with ``spec.loadBalancerClass`` is another
         controller's."""
         service = self.services.get(key)
-        if service is None or service.spec.loadBalancerClass or not _balanced(service):
+        if service is None or service.spec.loadBalancerClass or not _load_balancer_index(service):
             return
         taken = self._taken(key)
         plan = plan_address(service, taken, self.network)

@@ -1,4 +1,4 @@
-"""Whether a pod serves, and on which port numbers: what both endpoint controllers need to know. Pure."""
+"""Whether a pod can serve, and on which ports. Shared by the Endpoints and EndpointSlice controllers. Pure."""
 
 from protos.k8s import core_v1_pb2 as core
 from protos.k8s import intstr_pb2
@@ -8,7 +8,7 @@ Ports = tuple[tuple[str, str, int, str], ...]
 
 
 def serves(pod: core.Pod) -> bool:
-    """Whether a pod has an address and may still answer on it."""
+    """Whether a pod has an address and may still respond on it."""
     return bool(pod.status.podIP) and pod.status.phase not in ("Succeeded", "Failed")
 
 

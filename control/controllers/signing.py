@@ -1,4 +1,4 @@
-"""Which certificates nodes get, and the certificates themselves. Pure, but for the reading of the CA.
+"""The approval policy for node certificates, and the signer. Pure, except for reading the CA.
 
 Source: Kubernetes' reference "Certificates and Certificate Signing Requests", signers; "TLS
 bootstrapping", approval.
@@ -60,7 +60,7 @@ class Authority:
         life: timedelta,
         without: Container[str] = (),
     ) -> bytes:
-        """The certificate for a request, in PEM. It lacks the hosts ``without``."""
+        """The certificate for a request, in PEM. The hosts in ``without`` are omitted."""
         now = datetime.now(UTC)
         end = min(now + life, self.certificate.not_valid_after_utc)
         uses = x509.ExtendedKeyUsage([EXTENDED[usage] for usage in usages if usage in EXTENDED])
@@ -81,7 +81,7 @@ class Authority:
         return builder.sign(self.key, hashes.SHA256()).public_bytes(Encoding.PEM)
 
     def _identifier(self) -> x509.AuthorityKeyIdentifier:
-        """The name of the CA's key, as its certificate has it. Programs compute it in different ways."""
+        """The identifier of the CA's key, as in its certificate. Programs compute it in different ways."""
         try:
             named = self.certificate.extensions.get_extension_for_class(x509.SubjectKeyIdentifier).value
         except x509.ExtensionNotFound:
@@ -102,11 +102,11 @@ def objection(
     nodes: Iterable[core.Node],
     api: Container[str] = (),
 ) -> str | None:
-    """Why a node's request is not approved; "" if it is approved. None: somebody else decides about such requests.
+    """The reason to deny a node's request; "" to approve it; None if this controller does not decide such requests.
 
-    A machine with a bootstrap token may become any node that does not exist. A node that exists may renew its
-    certificate. A node may answer at its own name and at addresses that no other node has. ``api`` has the addresses
-    of the service ``kubernetes``: clients would take a node with one of them for the API server.
+    The holder of a bootstrap token may become any node that does not exist. An existing node may renew its certificate.
+    A node may serve under its own name and at addresses that no other node has. ``api`` holds the addresses of the
+    service ``kubernetes``: clients would mistake a node with one of them for the API server.
     """
     user = _one(request, NameOID.COMMON_NAME)
     if spec.signerName not in (NODE, SERVING) or not user.startswith(NODE_PREFIX):
@@ -116,12 +116,12 @@ def objection(
     known = {NODE_PREFIX + node.metadata.name: node for node in nodes}
     if spec.signerName == NODE:
         if _hosts(request):
-            return "a client's certificate has no host names"
+            return "a client certificate must not have host names"
         if (spec.username == user) if user in known else (BOOTSTRAPPERS in spec.groups):
             return ""
         return f"{spec.username} may not become {user}"
     if spec.username != user:
-        return f"{spec.username} may not answer as {user}"
+        return f"{spec.username} may not serve as {user}"
     others = {address.address for name, node in known.items() if name != user for address in node.status.addresses}
     for host in _hosts(request):
         if str(host.value) in others:
@@ -135,7 +135,7 @@ def objection(
 
 def _one(request: x509.CertificateSigningRequest, oid: x509.ObjectIdentifier) -> str:
     """The only value of a part of the subject. Empty if there are none or several."""
-    values = [str(each.value) for each in request.subject.get_attributes_for_oid(oid)]
+    values = [str(attribute.value) for attribute in request.subject.get_attributes_for_oid(oid)]
     return values[0] if len(values) == 1 else ""
 
 
@@ -155,10 +155,10 @@ def decide(
     authority: Authority,
     api: Container[str] = (),
 ) -> Decision | None:
-    """Decide about a node's request, or sign an approved one. None: wait for an administrator.
+    """Approve or deny a node's request, or sign an approved one. None: wait for an administrator.
 
-    The signer decides whether the certificate is a server's or a client's. Nodes ask for the loopback address, too, but
-    get it only in a cluster that has no other addresses.
+    The signer name determines whether it is a server or a client certificate. Nodes also request the loopback address,
+    but only get it in a cluster that has no other addresses.
     """
     try:
         request = x509.load_pem_x509_csr(csr.spec.request)
@@ -167,13 +167,15 @@ def decide(
     except (ValueError, InvalidSignature):
         return Decision("Failed", "BadRequest", "the request is not signed by its own key")
     if any(condition.type == "Approved" for condition in csr.status.conditions):
-        asked = timedelta(seconds=csr.spec.expirationSeconds) if csr.spec.expirationSeconds else LIFE
+        requested = timedelta(seconds=csr.spec.expirationSeconds) if csr.spec.expirationSeconds else LIFE
         usage = "server auth" if csr.spec.signerName == SERVING else "client auth"
-        addresses = {each.address for node in nodes for each in node.status.addresses if each.type == "InternalIP"}
+        addresses = {
+            address.address for node in nodes for address in node.status.addresses if address.type == "InternalIP"
+        }
         without = LOOPBACK if addresses - LOOPBACK else ()
-        return Decision(certificate=authority.sign(request, [usage], min(asked, LIFE), without))
-    why = objection(csr.spec, request, nodes, api)
-    if why is None:
+        return Decision(certificate=authority.sign(request, [usage], min(requested, LIFE), without))
+    denial = objection(csr.spec, request, nodes, api)
+    if denial is None:
         return None
-    word, reason = ("Denied", "NotAllowed") if why else ("Approved", "AutoApproved")
-    return Decision(word, reason, why or "this node may have the certificate")
+    type_, reason = ("Denied", "NotAllowed") if denial else ("Approved", "AutoApproved")
+    return Decision(type_, reason, denial or "this node may have the certificate")

@@ -1,4 +1,4 @@
-"""StatefulSets: the loop around ``ordinals.reconcile``."""
+"""The StatefulSet controller: the control loop around ``ordinals.py``."""
 
 import logging
 
@@ -16,7 +16,7 @@ log = logging.getLogger(__name__)
 
 
 class StatefulSets(RevisionedOwner):
-    """Keeps the numbered pods of every StatefulSet, and their claims."""
+    """Manages the numbered pods of every StatefulSet, and their claims."""
 
     name = "statefulset"
     kind = apps.StatefulSet
@@ -28,7 +28,7 @@ class StatefulSets(RevisionedOwner):
         self.pods.add_handler(self._name_freed)
 
     def _name_freed(self, old: core.Pod | core.PersistentVolumeClaim | None, new: object | None) -> None:
-        """Queue the sets that may have waited for the name of a deleted pod or claim, whoever owned that."""
+        """Queue the sets that may have waited for the name of a deleted pod or claim, regardless of its owner."""
         if old is None or new is not None:
             return
         words = old.metadata.name.split("-")[:-1]  # a pod is SET-ORDINAL, a claim TEMPLATE-SET-ORDINAL
@@ -48,7 +48,7 @@ class StatefulSets(RevisionedOwner):
         pods = numbered(self.pods, namespace, name)
         actions = reconcile(owner, history, pods, claims, self.settled(key), self.env.now())
         try:
-            await self._act(owner, actions)
+            await self._apply(owner, actions)
         finally:
             await self.report(owner, actions.status)
         used = {pod.metadata.labels.get(HASH_LABEL, "") for pod in actions.claim.mine}
@@ -56,7 +56,7 @@ class StatefulSets(RevisionedOwner):
         if actions.look_again_s is not None:
             self.queue.add_after(key, actions.look_again_s)
 
-    async def _act(self, owner: apps.StatefulSet, actions: Actions) -> None:
+    async def _apply(self, owner: apps.StatefulSet, actions: Actions) -> None:
         await self.claim(owner, actions.claim)
         for claim in actions.store:
             await self._store(owner, claim)
@@ -68,7 +68,7 @@ class StatefulSets(RevisionedOwner):
         try:
             await self.client.create(claim)
         except errors.AlreadyExists:
-            log.debug("claim exists already, the cache is behind", extra={"claim": meta.key(claim)})
+            log.debug("claim already exists, the cache is stale", extra={"claim": meta.key(claim)})
         except errors.ApiError as err:
             self.recorder.warning(owner, "FailedCreate", f"Error creating claim {claim.metadata.name}: {err.message}")
             raise

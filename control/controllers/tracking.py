@@ -1,9 +1,9 @@
-"""Count each pod of a Job exactly once, whoever deletes it and whenever the controller is killed. Pure.
+"""Job tracking: counts each pod exactly once, even if the pod is deleted or the controller is killed. Pure.
 
-A pod has the finalizer ``TRACKING`` until its end is counted, in three steps. Its uid is written to the status
+A pod has the finalizer ``TRACKING`` until its termination is counted, in three steps. Its uid is written to the status
 (``uncountedTerminatedPods``; for the success of an index, ``completedIndexes`` is enough). Then the finalizer is
-removed. Then the uid is removed from the status and the counter rises. Each step only needs what the previous one has
-written.
+removed. Then the uid is removed from the status and the counter is incremented. Each step only needs what the previous
+one has written.
 """
 
 from collections.abc import Collection, Iterable, MutableSequence, Sequence
@@ -24,7 +24,7 @@ INDEX = "batch.kubernetes.io/job-completion-index"
 DECIDED = ("SuccessCriteriaMet", "FailureTarget")
 
 UNCOUNTED_MAX = 500
-"""Most uids in each list of a status."""
+"""The maximum number of uids in each list of a status."""
 
 INDEXES_MAX = 2**31
 
@@ -33,8 +33,8 @@ INDEXES_MAX = 2**31
 class Tally:
     """The state of a job's pods.
 
-    ``ending``: deleted, but containers may still run. ``succeeded`` and ``failed``: ended, and still with the
-    finalizer. ``ignored``: uids of pods in ``failed`` that the failure policy does not count. The totals are of all
+    ``ending``: deleted, but containers may still run. ``succeeded`` and ``failed``: terminated, and still with the
+    finalizer. ``ignored``: uids of pods in ``failed`` that the failure policy does not count. The totals cover all
     pods that ever existed.
     """
 
@@ -53,24 +53,24 @@ class Tally:
 def tally_of(job: batch.Job, pods: Sequence[core.Pod]) -> Tally:
     """Sort and count the job's pods."""
     uncounted = job.status.uncountedTerminatedPods
-    ours = [pod for pod in pods if is_tracked(pod) and has_place(job, pod)]
-    failed = [pod for pod in ours if pod.metadata.uid in uncounted.failed or has_failed(job, pod)]
-    succeeded = [p for p in ours if p.status.phase == "Succeeded" and p.metadata.uid not in uncounted.failed]
+    tracked = [pod for pod in pods if is_tracked(pod) and has_place(job, pod)]
+    failed = [pod for pod in tracked if pod.metadata.uid in uncounted.failed or has_failed(job, pod)]
+    succeeded = [p for p in tracked if p.status.phase == "Succeeded" and p.metadata.uid not in uncounted.failed]
     ignored = {pod.metadata.uid for pod in failed if not judge(job, pod).counts}
-    failed_for_good = [pod for pod in failed if decided(job) is None and _fails_index(job, pod)]
-    completed = _known(job, job.status.completedIndexes, succeeded)
+    failed_permanently = [pod for pod in failed if decided(job) is None and _fails_index(job, pod)]
+    completed = _merge_indexes(job, job.status.completedIndexes, succeeded)
     successes = job.status.succeeded + len({*uncounted.succeeded, *_uids(succeeded)})
     return Tally(
         pods=pods,
         active=[pod for pod in pods if is_active(pod)],
-        ending=[pod for pod in pods if meta.is_deleting(pod) and not _is_over(pod)],
+        ending=[pod for pod in pods if meta.is_deleting(pod) and not _has_terminated(pod)],
         succeeded=succeeded,
         failed=failed,
         ignored=ignored,
         succeeded_total=indexes.count(completed) if is_indexed(job) else successes,
         failed_total=job.status.failed + len({*uncounted.failed, *_uids(failed)} - ignored),
         completed_indexes=completed,
-        failed_indexes=_known(job, job.status.failedIndexes, failed_for_good),
+        failed_indexes=_merge_indexes(job, job.status.failedIndexes, failed_permanently),
     )
 
 
@@ -78,18 +78,20 @@ def _uids(pods: Iterable[core.Pod]) -> list[str]:
     return [pod.metadata.uid for pod in pods]
 
 
-def _known(job: batch.Job, text: str, pods: Iterable[core.Pod] = ()) -> Indexes:
+def _merge_indexes(job: batch.Job, text: str, pods: Iterable[core.Pod] = ()) -> Indexes:
     """The indexes listed in ``text``, which is from the status, and those of ``pods``."""
     if not is_indexed(job):
         return ()
-    listed = indexes.below(indexes.parse(text, INDEXES_MAX), job.spec.completions)
-    return indexes.merge((*listed, *indexes.single(indexes_of(pods))))
+    recorded = indexes.below(indexes.parse(text, INDEXES_MAX), job.spec.completions)
+    return indexes.merge((*recorded, *indexes.single(indexes_of(pods))))
 
 
 def decided(job: batch.Job) -> batch.JobCondition | None:
-    """The condition that says whether the job has succeeded or failed, though pods may still be ending."""
+    """The condition that records whether the job has succeeded or failed, although pods may still be terminating."""
     conditions = job.status.conditions
-    return next((one for one in conditions if one.type in DECIDED and one.status == "True"), None)
+    return next(
+        (condition for condition in conditions if condition.type in DECIDED and condition.status == "True"), None
+    )
 
 
 def is_indexed(job: batch.Job) -> bool:
@@ -118,18 +120,18 @@ def has_place(job: batch.Job, pod: core.Pod) -> bool:
 
 
 def awaits_end(job: batch.Job) -> bool:
-    """Whether a deleted pod only counts as failed, and is only replaced, when it has ended."""
+    """Whether a deleted pod only counts as failed, and is only replaced, once it has terminated."""
     return job.spec.podReplacementPolicy == "Failed" or job.spec.HasField("podFailurePolicy")
 
 
 def has_failed(job: batch.Job, pod: core.Pod) -> bool:
-    """Whether the pod has failed, or is being deleted and the job does not wait for its end."""
+    """Whether the pod has failed, or is being deleted and the job does not wait for it to terminate."""
     if meta.pod_is_finished(pod):
         return bool(pod.status.phase == "Failed")
-    return meta.is_deleting(pod) and (_is_over(pod) or not awaits_end(job))
+    return meta.is_deleting(pod) and (_has_terminated(pod) or not awaits_end(job))
 
 
-def _is_over(pod: core.Pod) -> bool:
+def _has_terminated(pod: core.Pod) -> bool:
     """Whether no container of a deleted pod runs any more: the pod has finished, or its grace period is over."""
     return meta.pod_is_finished(pod) or not pod.metadata.deletionGracePeriodSeconds
 
@@ -137,16 +139,16 @@ def _is_over(pod: core.Pod) -> bool:
 def _fails_index(job: batch.Job, pod: core.Pod) -> bool:
     if not job.spec.HasField("backoffLimitPerIndex"):
         return False
-    judgement = judge(job, pod)
-    spent = judgement.counts and failures_before(pod) >= job.spec.backoffLimitPerIndex
-    return judgement.action == "FailIndex" or spent
+    policy = judge(job, pod)
+    exhausted = policy.counts and failures_before(pod) >= job.spec.backoffLimitPerIndex
+    return policy.action == "FailIndex" or exhausted
 
 
 def counted(job: batch.Job, tally: Tally) -> Iterable[core.Pod]:
-    """Pods whose finalizer can be removed: the status, as it was read, records their end, or does not need to."""
+    """Pods whose finalizer can be removed: the stored status records their termination, or does not need to."""
     uncounted = job.status.uncountedTerminatedPods
     done = {*uncounted.succeeded, *uncounted.failed, *tally.ignored}
-    completed = _known(job, job.status.completedIndexes)
+    completed = _merge_indexes(job, job.status.completedIndexes)
     for pod in filter(is_tracked, tally.pods):
         misplaced = not has_place(job, pod) and not is_active(pod)
         succeeded = pod.status.phase == "Succeeded" and indexes.has(completed, index_of(pod))
@@ -155,22 +157,24 @@ def counted(job: batch.Job, tally: Tally) -> Iterable[core.Pod]:
 
 
 def record(job: batch.Job, tally: Tally, status: batch.JobStatus) -> None:
-    """Record in ``status`` which pods have ended, and count those whose finalizer is gone."""
+    """Record in ``status`` which pods have terminated, and count those whose finalizer is gone."""
     tracked = set(_uids(filter(is_tracked, tally.pods)))
     uncounted = status.uncountedTerminatedPods
     uncounted.SetInParent()
-    status.failed += _move(uncounted.failed, tracked, [uid for uid in _uids(tally.failed) if uid not in tally.ignored])
+    status.failed += _update_uncounted(
+        uncounted.failed, tracked, [uid for uid in _uids(tally.failed) if uid not in tally.ignored]
+    )
     if not is_indexed(job):
-        status.succeeded += _move(uncounted.succeeded, tracked, _uids(tally.succeeded))
+        status.succeeded += _update_uncounted(uncounted.succeeded, tracked, _uids(tally.succeeded))
         return
     status.succeeded, status.completedIndexes = tally.succeeded_total, indexes.text(tally.completed_indexes)
     if job.spec.HasField("backoffLimitPerIndex"):
         status.failedIndexes = indexes.text(tally.failed_indexes)
 
 
-def _move(uids: MutableSequence[str], tracked: Collection[str], ended: Iterable[str]) -> int:
+def _update_uncounted(uids: MutableSequence[str], tracked: Collection[str], terminated: Iterable[str]) -> int:
     """Update one list of uncounted pods. Returns how many have left it and are to be counted."""
-    kept = [uid for uid in uids if uid in tracked]
-    left = len(uids) - len(kept)
-    uids[:] = [*kept, *(uid for uid in ended if uid not in kept)][:UNCOUNTED_MAX]
-    return left
+    remaining = [uid for uid in uids if uid in tracked]
+    removed = len(uids) - len(remaining)
+    uids[:] = [*remaining, *(uid for uid in terminated if uid not in remaining)][:UNCOUNTED_MAX]
+    return removed

@@ -1,6 +1,6 @@
-"""The phase of each persistent volume: Available, Bound, or Released when its claim is gone.
+"""The PersistentVolume controller: sets each volume's phase to Available, Bound, or Released when its claim is gone.
 
-A released volume stays for anybody who needs its data, or its provisioner deletes it (persistentVolumeReclaimPolicy).
+A released volume is retained with its data, or deleted by its provisioner (persistentVolumeReclaimPolicy).
 """
 
 import logging
@@ -52,7 +52,7 @@ class VolumeController(Controller):
             return "Available"
         claim = self.claims.get(f"{reference.namespace}/{reference.name}")
         if claim is None or claim.metadata.uid != reference.uid:
-            # Released is final and may cost the data, so ask the server: the cache may be behind.
+            # Released is final and may lead to data loss, so read from the server: the cache may be stale.
             try:
                 claim = await self.client.get(core.PersistentVolumeClaim, reference.name, reference.namespace)
             except errors.NotFound:

@@ -33,14 +33,14 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         "--nodes",
         type=int,
         default=100,
-        help=f"number of nodes, {NODES_MAX} at most; their names are hollow-1, hollow-2 ...",
+        help=f"number of nodes, at most {NODES_MAX}; they are named hollow-1, hollow-2 and so on",
     )
     add("--lease-seconds", type=float, default=20.0, help="how often each node renews its lease")
     add("--listen", default="127.0.0.1:10260", help="address of the gRPC health service (plaintext)")
 
 
 async def serve(args: argparse.Namespace) -> None:
-    """Play the nodes until cancelled. Their objects and pods stay in the API."""
+    """Simulate the nodes until cancelled. Their objects and pods stay in the API."""
     if not 1 <= args.nodes <= NODES_MAX:
         raise SystemExit(f"error: --nodes {args.nodes} is out of range: 1 to {NODES_MAX}")
     async with client_of(args, "kubelet") as client, running(new_server(), listen=[], insecure=[args.listen]):
@@ -52,14 +52,14 @@ async def play(client: Client, number: int, lease_s: float) -> None:
     recorder = EventRecorder(client, "kubelet")
     known: Informer[core.Node] = Informer(client, core.Node, label_selector=HOLLOW)
     pods: Informer[core.Pod] = Informer(client, core.Pod, field_selector="spec.nodeName!=")
-    turns = Turns(lease_s, asyncio.Semaphore(WRITERS))
+    pacing = Turns(lease_s, asyncio.Semaphore(WRITERS))
     async with asyncio.TaskGroup() as tasks:
         nodes: dict[str, HollowNode] = {}
         for index in range(number):
             runtime = HollowRuntime(addresses_in(RANGE + index * SHARE + 1, SHARE - 2))
             identity = _identity(index)
             services = _services(client, runtime, recorder, identity.name)
-            reporter = HollowReporter(services, identity, _machine(identity.name), known, turns)
+            reporter = HollowReporter(services, identity, _machine(identity.name), known, pacing)
             nodes[identity.name] = HollowNode(services, runtime, reporter, tasks.create_task)
 
         def pod_changed(old: core.Pod | None, new: core.Pod | None) -> None:
@@ -68,9 +68,11 @@ async def play(client: Client, number: int, lease_s: float) -> None:
                 node.pod_changed(old, new)
 
         def node_changed(old: core.Node | None, new: core.Node | None) -> None:
-            """Report again if a controller took the node for lost, or somebody has deleted it."""
+            """Report again if a controller has marked the node Unknown, or the node was deleted."""
             node = nodes.get((new or old).metadata.name) if new or old else None  # type: ignore[union-attr]
-            if node is not None and (new is None or any(each.status == "Unknown" for each in new.status.conditions)):
+            if node is not None and (
+                new is None or any(condition.status == "Unknown" for condition in new.status.conditions)
+            ):
                 node.reporter.forget()
 
         tasks.create_task(recorder.run(), name="events")
@@ -94,7 +96,7 @@ def _machine(name: str) -> Machine:
 
 
 def _services(client: Client, runtime: HollowRuntime, recorder: EventRecorder, name: str) -> Services:
-    """The services that the workers of a node share. They need no images, volumes and HTTP client."""
+    """The services that the workers of a node share. They need no images, volumes or HTTP client."""
     nothing = cast(Any, None)
     shared = {"images": nothing, "volumes": nothing, "http": nothing, "service_list": nothing}
     return Services(client, cast(Any, runtime), node=Node(name), recorder=recorder, runtime_name="hollow", **shared)

@@ -35,7 +35,7 @@ class Turns:
 
 
 class HollowWorker(PodWorker):
-    """The loop of one pod, on a runtime that needs no files and no time."""
+    """The worker of one pod, on a runtime that uses no files and completes actions instantly."""
 
     def __init__(self, services: Services, runtime: HollowRuntime, uid: str) -> None:
         super().__init__(services, uid)
@@ -43,7 +43,7 @@ class HollowWorker(PodWorker):
         self._prober = HollowProber(services.runtime, services.http, self.poke, self._tell_probe)
 
     async def _report(self, pod: core.Pod, runtime: PodRuntime, view: View, now: float) -> None:
-        """Write the status once the actions under way have ended, which they do at once: not for each step."""
+        """Write the status only when no action is in progress. Actions finish instantly, so steps are not reported."""
         if not self._busy:
             await super()._report(pod, runtime, view, now)
 
@@ -60,22 +60,20 @@ class HollowWorker(PodWorker):
 class HollowReporter(NodeReporter):
     """Registers the node, and keeps its lease and status fresh with few requests.
 
-    ``known``: the nodes that the process follows. ``turns`` limits how many of them write at once.
+    ``known``: the nodes that the process watches. ``pacing`` limits how many of them write at once.
     """
 
     def __init__(
-        self, services: Services, identity: Identity, machine: Machine, known: Informer[core.Node], turns: Turns
+        self, services: Services, identity: Identity, machine: Machine, known: Informer[core.Node], pacing: Turns
     ) -> None:
         super().__init__(services.client, services.runtime, identity, machine)
-        self._known, self._turns = known, turns
+        self._known, self._turns = known, pacing
 
     async def run(self) -> None:
         """Report until cancelled."""
         clock, reported_at = asyncio.get_running_loop().time, -STATUS_EVERY_S
         while True:
-            wait_s = self._turns.every_s * random.uniform(
-                0.8, 1.0
-            )  # else all nodes would report at once, again and again
+            wait_s = self._turns.every_s * random.uniform(0.8, 1.0)  # jitter, so that nodes do not report in lockstep
             try:
                 async with self._turns.slots:
                     if self._changed.is_set() or clock() - reported_at >= STATUS_EVERY_S:
@@ -91,7 +89,7 @@ class HollowReporter(NodeReporter):
                     await self._changed.wait()
 
     def forget(self) -> None:
-        """Read the node again, and register it if it is gone: somebody else has changed it."""
+        """Read the node again after another client has changed it, and register it if it is gone."""
         self.node = None
         self.poke()
 
@@ -99,7 +97,7 @@ class HollowReporter(NodeReporter):
         """A hollow node has no images."""
 
     async def _read(self) -> core.Node:
-        """The node as the process knows it."""
+        """The node from the shared cache."""
         return self._known.get(self.identity.name) or await super()._read()
 
 
@@ -112,7 +110,7 @@ class HollowNode:
         self._workers: dict[str, PodWorker] = {}
 
     def pod_changed(self, old: core.Pod | None, new: core.Pod | None) -> None:
-        """Tell the worker of a pod that the API has another version of it, or none."""
+        """Notify the worker of a pod that the pod was updated or deleted in the API."""
         before = self._workers.get(old.metadata.uid) if old is not None else None
         if before is not None and (new is None or new.metadata.uid != before.uid):
             before.gone()
@@ -123,13 +121,13 @@ class HollowNode:
             worker.update(new)
             return
         others = [
-            each.subject.pod for each in self._workers.values() if each.is_active and each.subject.pod is not None
+            other.subject.pod for other in self._workers.values() if other.is_active and other.subject.pod is not None
         ]
         worker = self._workers[new.metadata.uid] = HollowWorker(self._services, self._runtime, new.metadata.uid)
         worker.update(new)
         is_new = worker.is_active and not new.status.HasField("startTime")
-        if is_new and (refusal := rejection(new, others, self._offer)) is not None:
-            worker.refuse(refusal.message, refusal.reason)
+        if is_new and (rejected := rejection(new, others, self._offer)) is not None:
+            worker.refuse(rejected.message, rejected.reason)
         self._start(self._run(worker))
 
     async def _run(self, worker: PodWorker) -> None:

@@ -1,4 +1,4 @@
-"""A container runtime that runs nothing: it remembers what the kubelet has asked for, and says that it is so."""
+"""A fake container runtime: it runs nothing, but records what the kubelet requests and reports it as done."""
 
 import asyncio
 import re
@@ -49,18 +49,18 @@ class HollowRuntime:
         return cri.VersionResponse(runtime_name=NAME, runtime_version=VERSION)
 
     async def status(self) -> cri.StatusResponse:
-        """See ``control.kubelet.cri.runtime``: it is always well."""
+        """See ``control.kubelet.cri.runtime``. It is always healthy."""
         return cri.StatusResponse()
 
     async def call(self, name: str, request: object, timeout_s: float | None = None) -> None:
-        """The node's range of pod addresses, which it has chosen itself."""
+        """Ignore the call. It only sets the pod CIDR, which the node has chosen itself."""
 
     async def observe(self, uid: str) -> PodRuntime:
         """The sandboxes and containers of a pod."""
         return self._pods.get(uid) or PodRuntime(uid)
 
     def run_sandbox(self, uid: str, attempt: int) -> None:
-        """Give a pod a sandbox."""
+        """Create a sandbox for a pod."""
         address = self._returned.pop() if self._returned else next(self._free, "")
         ips = (address,) if address else ()
         self._pods[uid] = PodRuntime(uid, sandboxes=(Sandbox(f"{uid}-{attempt}", attempt, True, time.time(), ips),))
@@ -68,24 +68,30 @@ class HollowRuntime:
     def put(self, uid: str, container: Container) -> None:
         """Add a container, or replace it by its new state."""
         if (pod := self._pods.get(uid)) is not None:
-            others = [each for each in pod.containers if each.id != container.id]
+            others = [other for other in pod.containers if other.id != container.id]
             self._pods[uid] = pod_runtime(uid, pod.sandboxes, [*others, container])
 
     def find(self, uid: str, container_id: str) -> Container | None:
         """A container that still exists."""
         pod = self._pods.get(uid)
-        return next((each for each in pod.containers if each.id == container_id), None) if pod is not None else None
+        return (
+            next((container for container in pod.containers if container.id == container_id), None)
+            if pod is not None
+            else None
+        )
 
     def stop_sandbox(self, uid: str) -> None:
-        """Take a pod's address, and keep what is known of its containers."""
+        """Release a pod's address, and keep the records of its containers."""
         if (pod := self._pods.get(uid)) is not None:
-            self._returned += [ip for each in pod.sandboxes if each.ready for ip in each.ips]
-            self._pods[uid] = replace(pod, sandboxes=tuple(replace(each, ready=False) for each in pod.sandboxes))
+            self._returned += [ip for sandbox in pod.sandboxes if sandbox.ready for ip in sandbox.ips]
+            self._pods[uid] = replace(pod, sandboxes=tuple(replace(sandbox, ready=False) for sandbox in pod.sandboxes))
 
     def remove(self, uid: str, container_id: str = "") -> None:
         """Forget a container, or the whole pod."""
         if container_id and (pod := self._pods.get(uid)) is not None:
-            self._pods[uid] = replace(pod, containers=tuple(each for each in pod.containers if each.id != container_id))
+            self._pods[uid] = replace(
+                pod, containers=tuple(container for container in pod.containers if container.id != container_id)
+            )
         elif not container_id:
             self.stop_sandbox(uid)
             self._pods.pop(uid, None)
@@ -96,14 +102,14 @@ class HollowRuntime:
 
 
 class HollowExecutor(Executor):
-    """Does the actions of a pod in the memory of a ``HollowRuntime``. ``changed`` is called when a container ends."""
+    """Executes a pod's actions in the memory of a ``HollowRuntime``. ``changed`` is called when a container exits."""
 
     def __init__(self, subject: Subject, runtime: HollowRuntime, changed: Callable[[], None]) -> None:
         super().__init__(subject)
         self._hollow, self._changed = runtime, changed
 
     async def execute(self, action: Action) -> None:
-        """Do ``action``. Raises ApiError."""
+        """Execute ``action``. Raises ApiError."""
         uid, hollow = self.subject.uid, self._hollow
         match action:
             case RunSandbox():
@@ -127,7 +133,7 @@ class HollowExecutor(Executor):
             case FinishPod():
                 await self._finish()
             case PullImage():
-                pass  # every image is there
+                pass  # every image is present
 
     async def refresh_volumes(self) -> None:
         """There are no volumes."""
@@ -150,19 +156,19 @@ class HollowExecutor(Executor):
             cycle=action.cycle,
         )
         self._hollow.put(self.subject.uid, container)
-        if (end := end_of(self._pod(), spec)) is not None:
-            asyncio.get_running_loop().call_later(end[0], self._end, container.id, end[1])
+        if (outcome := end_of(self._pod(), spec)) is not None:
+            asyncio.get_running_loop().call_later(outcome[0], self._end, container.id, outcome[1])
 
     def _end(self, container_id: str, code: int) -> None:
         known = self._hollow.find(self.subject.uid, container_id)
         if known is not None and known.running:
-            ended = replace(known, state=State.EXITED, finished_s=time.time(), exit_code=code)
-            self._hollow.put(self.subject.uid, ended)
+            exited = replace(known, state=State.EXITED, finished_s=time.time(), exit_code=code)
+            self._hollow.put(self.subject.uid, exited)
             self._changed()
 
 
 class HollowProber(Prober):
-    """Every probe passes at its first time, and needs no second."""
+    """Every probe passes on the first attempt, and is not repeated."""
 
     async def _ask(self, spec: core.Container, container: Container, ip: str, probe: core.Probe) -> Answer:
         return Answer(True)
@@ -175,23 +181,23 @@ class HollowProber(Prober):
 
 
 def addresses_in(first: int, number: int) -> Iterator[str]:
-    """``number`` IPv4 addresses from ``first`` on, as texts."""
+    """``number`` IPv4 addresses starting at ``first``, as strings."""
     return (".".join(map(str, at.to_bytes(4, "big"))) for at in range(first, first + number))
 
 
 def end_of(pod: core.Pod, spec: core.Container) -> tuple[float, int] | None:
     """(seconds, exit code) of a container; None if it runs until it is stopped.
 
-    Its command decides, as in ``sh -c "sleep 5; exit 1"``. Without such words, containers that are to end, those of a
-    Job for instance, succeed at once, and all others run for ever.
+    Its command decides, as in ``sh -c "sleep 5; exit 1"``. Without such words, containers that run to completion, for
+    example those of a Job, succeed immediately, and all others run forever.
     """
     text = " ".join((*spec.command, *spec.args))
     if FOR_EVER.search(text) or is_sidecar(spec):
         return None
-    naps, exits = NAP.findall(text), EXIT.findall(text)
-    ends = (spec.restartPolicy or pod.spec.restartPolicy) in ("Never", "OnFailure") or any(
-        spec.name == each.name for each in pod.spec.initContainers
+    sleeps, exits = NAP.findall(text), EXIT.findall(text)
+    completes = (spec.restartPolicy or pod.spec.restartPolicy) in ("Never", "OnFailure") or any(
+        spec.name == init.name for init in pod.spec.initContainers
     )
-    if not (ends or naps or exits):
+    if not (completes or sleeps or exits):
         return None
-    return sum(map(float, naps)), int(exits[-1]) % 256 if exits else 0
+    return sum(map(float, sleeps)), int(exits[-1]) % 256 if exits else 0

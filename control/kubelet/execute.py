@@ -76,7 +76,7 @@ class Executor:
         self._mounting = asyncio.Lock()  # containers are prepared in parallel
 
     async def execute(self, action: Action) -> None:
-        """Do ``action``. Raises RuntimeFailed, ImageProblem, ConfigError, ApiError, OSError."""
+        """Execute ``action``. Raises RuntimeCallError, ImagePullError, ConfigError, ApiError, OSError."""
         match action:
             case RunSandbox():
                 await self._run_sandbox(action)
@@ -107,7 +107,10 @@ class Executor:
     async def _features(self, pod: core.Pod) -> cri.RuntimeHandlerFeatures:
         """The features of the pod's runtime handler; none if the runtime does not report them."""
         name, status = await self._handler(pod.spec.runtimeClassName), await self.services.runtime.status()
-        return next((one.features for one in status.runtime_handlers if one.name == name), cri.RuntimeHandlerFeatures())
+        return next(
+            (handler.features for handler in status.runtime_handlers if handler.name == name),
+            cri.RuntimeHandlerFeatures(),
+        )
 
     async def _run_sandbox(self, action: RunSandbox) -> None:
         pod = self._pod()
@@ -146,7 +149,7 @@ class Executor:
         self._link_log(action, container_id)
         self.subject.event("Normal", "Started", f"Started container {spec.name}", spec.name)
         if spec.lifecycle.HasField("postStart"):
-            await self._after_start(spec, container_id)
+            await self._run_post_start(spec, container_id)
 
     async def _limit_new_pod(self, sandbox_id: str) -> None:
         """Set the pod-level limits before the first container starts. Its creation has created the pod's cgroup."""
@@ -163,9 +166,9 @@ class Executor:
             link_log(Path(node.log_root), name, str(log))
 
     async def _remove(self, container_id: str) -> None:
-        """Remove an ended container with its log and its termination message.
+        """Remove an exited container with its log and its termination message.
 
-        The files are first: once the container is gone, its status no longer says where they are.
+        The files are removed first, because their paths are only recorded in the container's status.
         """
         known = self.subject.runtime.containers if self.subject.runtime is not None else ()
         for container in known:
@@ -195,9 +198,9 @@ class Executor:
         attempt = runtime.sandbox.attempt if runtime is not None and runtime.sandbox is not None else 0
         sandbox = sandbox_config(pod, attempt, node, inputs.userns)
         request = cri.CreateContainerRequest(pod_sandbox_id=action.sandbox_id, config=config, sandbox_config=sandbox)
-        answer = await self._call("CreateContainer", request)
+        response = await self._call("CreateContainer", request)
         self.subject.event("Normal", "Created", f"Created container: {spec.name}", spec.name)
-        return str(answer.container_id)
+        return str(response.container_id)
 
     def _inputs(
         self,
@@ -242,8 +245,12 @@ class Executor:
 
     def _target_of(self, pod: core.Pod, spec: core.Container) -> str:
         """The id of the container whose processes an ephemeral container sees, or "". Raises ConfigError."""
-        added = (one for one in pod.spec.ephemeralContainers if one.ephemeralContainerCommon.name == spec.name)
-        if not (name := next((one.targetContainerName for one in added), "")):
+        added = (
+            container
+            for container in pod.spec.ephemeralContainers
+            if container.ephemeralContainerCommon.name == spec.name
+        )
+        if not (name := next((container.targetContainerName for container in added), "")):
             return ""
         target = self.subject.runtime.newest(name) if self.subject.runtime is not None else None
         if target is None or not target.running:
@@ -264,7 +271,7 @@ class Executor:
                 and action.id not in self._hooked
             ):
                 self._hooked.add(action.id)
-                grace_s = await self._before_stop(spec, action)
+                grace_s = await self._run_pre_stop(spec, action)
             if action.after and grace_s > 0:
                 grace_s = await self._wait_for_stops(action.after, grace_s)
             request = cri.StopContainerRequest(container_id=action.id, timeout=grace_s)
@@ -274,16 +281,16 @@ class Executor:
 
     async def _wait_for_stops(self, container_ids: tuple[str, ...], grace_s: int) -> int:
         """Wait until these containers are stopped; returns the rest of the grace period."""
-        began = self.services.now()
+        started = self.services.now()
         with suppress(TimeoutError):
             async with asyncio.timeout(grace_s):
                 for container_id in container_ids:
                     await self._stopped[container_id].wait()
-        return max(grace_s - round(self.services.now() - began), min(grace_s, MIN_GRACE_S))
+        return max(grace_s - round(self.services.now() - started), min(grace_s, MIN_GRACE_S))
 
     # -- hooks ---------------------------------------------------------------------------------------------------
 
-    async def _after_start(self, spec: core.Container, container_id: str) -> None:
+    async def _run_post_start(self, spec: core.Container, container_id: str) -> None:
         """Run the postStart hook. If it fails, stop the container; its restart policy decides whether it restarts."""
         try:
             await self._hook(spec.lifecycle.postStart, spec, container_id)
@@ -292,16 +299,16 @@ class Executor:
             reason = f"Container {spec.name} failed its postStart hook"
             await self._stop(StopContainer(container_id, spec.name, grace_of(self._pod()), reason))
 
-    async def _before_stop(self, spec: core.Container, action: StopContainer) -> int:
+    async def _run_pre_stop(self, spec: core.Container, action: StopContainer) -> int:
         """Run the preStop hook; returns the rest of the grace period."""
-        began = self.services.now()
+        started = self.services.now()
         try:
             async with asyncio.timeout(action.grace_s):
                 await self._hook(spec.lifecycle.preStop, spec, action.id)
         except (HookFailed, TimeoutError) as err:
-            message = f"PreStopHook failed: {err or 'out of time'}"
+            message = f"PreStopHook failed: {err or 'timed out'}"
             self.subject.event("Warning", "FailedPreStopHook", message, spec.name)
-        return max(action.grace_s - round(self.services.now() - began), MIN_GRACE_S)
+        return max(action.grace_s - round(self.services.now() - started), MIN_GRACE_S)
 
     async def _hook(self, handler: core.LifecycleHandler, spec: core.Container, container_id: str) -> None:
         ip = next(iter(self.subject.ips), "127.0.0.1")
@@ -314,10 +321,10 @@ class Executor:
         auths = credentials(spec.image, await self._pull_secrets(self._pod()))
         self._prefetched.add(name)
 
-        def tell(type_: str, reason: str, message: str) -> None:
+        def record_event(type_: str, reason: str, message: str) -> None:
             self.subject.event(type_, reason, message, name)
 
-        await self.services.images.prefetch(spec, auths, tell, self._backoffs)
+        await self.services.images.prefetch(spec, auths, record_event, self._backoffs)
 
     async def _image_volumes(self, pod: core.Pod, spec: core.Container) -> dict[str, cri.ImageSpec]:
         """The images that the container mounts as volumes, by volume name. Pulls them like the container's own."""
@@ -325,18 +332,18 @@ class Executor:
         for volume in pod.spec.volumes:
             if volume.name in mounted and volume.volumeSource.HasField("image"):
                 source = volume.volumeSource.image
-                wanted = core.Container(name=spec.name, image=source.reference, imagePullPolicy=source.pullPolicy)
-                image = await self._image(pod, wanted)
+                image_spec = core.Container(name=spec.name, image=source.reference, imagePullPolicy=source.pullPolicy)
+                image = await self._image(pod, image_spec)
                 images[volume.name] = cri.ImageSpec(image=image.ref, user_specified_image=source.reference)
         return images
 
     async def _image(self, pod: core.Pod, spec: core.Container) -> Image:
-        def tell(type_: str, reason: str, message: str) -> None:
+        def record_event(type_: str, reason: str, message: str) -> None:
             if not (reason == "Pulled" and "already present" in message and spec.name in self._prefetched):
                 self.subject.event(type_, reason, message, spec.name)
 
         auths = credentials(spec.image, await self._pull_secrets(pod))
-        image = await self.services.images.ensure(spec, auths, tell, self._backoffs)
+        image = await self.services.images.ensure(spec, auths, record_event, self._backoffs)
         self._prefetched.discard(spec.name)
         return image
 
@@ -359,7 +366,7 @@ class Executor:
         fetched_maps, fetched_secrets, claimed, tokens = await asyncio.gather(
             self._fetch(core.ConfigMap, maps, pod.metadata.namespace),
             self._fetch(core.Secret, secrets, pod.metadata.namespace),
-            self._claimed(pod),
+            self._claimed_volumes(pod),
             self._tokens.of(pod),
         )
         if not is_running:
@@ -384,7 +391,7 @@ class Executor:
             allocatable=self.services.allocatable,
         )
 
-    async def _claimed(self, pod: core.Pod) -> dict[str, core.PersistentVolume | None]:
+    async def _claimed_volumes(self, pod: core.Pod) -> dict[str, core.PersistentVolume | None]:
         """The PersistentVolumes of the pod's claims, by claim name."""
         claimed = await self._fetch(core.PersistentVolumeClaim, set(claims.used_by(pod)), pod.metadata.namespace)
         usable = {name: claim for name, claim in claimed.items() if claim and not claims.ownership_error(pod, claim)}
@@ -393,14 +400,14 @@ class Executor:
         return {name: volumes.get(bound.get(name, "")) for name in claimed}
 
     async def _fetch(self, cls: type[Any], names: set[str], namespace: str) -> dict[str, Any]:
-        async def one(name: str) -> Any:
+        async def fetch_one(name: str) -> Any:
             try:
                 return await self.services.client.get(cls, name, namespace=namespace)
             except errors.NotFound:
                 return None
 
         ordered = sorted(names)
-        return dict(zip(ordered, await asyncio.gather(*(one(name) for name in ordered)), strict=True))
+        return dict(zip(ordered, await asyncio.gather(*(fetch_one(name) for name in ordered)), strict=True))
 
     async def _finish(self) -> None:
         pod = self._pod()

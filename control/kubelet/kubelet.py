@@ -42,16 +42,16 @@ class Kubelet:
         self._settings = settings
         node = services.node.name
         self.pods: Informer[core.Pod] = Informer(services.client, core.Pod, field_selector=f"spec.nodeName={node}")
-        self.listener = Listener(services.runtime, self._look_at, self._runtime_up)
+        self.listener = Listener(services.runtime, self._sync_pod, self._runtime_up)
         self.workers: dict[str, PodWorker] = {}
         self.housekeeper = Housekeeper(services, settings, self.workers, reporter.poke)
         reporter.pressures = lambda: self.housekeeper.pressures
         if services.device_plugins is not None:
             reporter.devices = services.device_plugins.counts
-        place = Path(settings.static_pods) if settings.static_pods else None
-        self.statics = StaticPods(services.client, place, node, self._start_static)
+        manifest_path = Path(settings.static_pods) if settings.static_pods else None
+        self.statics = StaticPods(services.client, manifest_path, node, self._start_static)
         self._early: list[core.Pod] = []
-        """New pods of the first list. They are admitted after it, since pods that run already go first."""
+        """New pods of the first list. They are admitted after it, since pods that already run take precedence."""
         self._tasks: asyncio.TaskGroup | None = None
 
     async def run(self, service_informer: Informer[core.Service]) -> None:
@@ -62,7 +62,7 @@ class Kubelet:
             tasks.create_task(self.reporter.run(), name="node")
             tasks.create_task(clock.on_jump(self._clock_jumped), name="clock")
             tasks.create_task(self.listener.run(), name="listener")
-            tasks.create_task(self.statics.run(), name="static-pods")  # before the API answers: it may be one of them
+            tasks.create_task(self.statics.run(), name="static-pods")  # first: the API server may be one of them
             if self.services.mounter is not None:
                 tasks.create_task(self.services.mounter.plugins.run(), name="storage-drivers")
                 tasks.create_task(self.services.mounter.in_use.run(), name="volumes-in-use")
@@ -80,7 +80,7 @@ class Kubelet:
             tasks.create_task(self.housekeeper.run(), name="housekeeper")
             self.listener.report_all()
             for uid in self.services.volumes.uids() - set(self.workers):
-                self._look_at(uid)  # files of a removed pod that an earlier kubelet did not clean up
+                self._sync_pod(uid)  # files of a removed pod that an earlier kubelet did not clean up
 
     def _clock_jumped(self) -> None:
         self.reporter.poke()
@@ -122,7 +122,7 @@ class Kubelet:
                 self._worker(new.metadata.uid).update(new)
 
     def _admit(self, pod: core.Pod) -> None:
-        """Start a new pod, or reject it if the node cannot run it beside the others."""
+        """Start a new pod, or reject it if the node cannot run it alongside the others."""
         others, allocatable = self._others(pod), offer(self.reporter.identity, self.reporter.machine)
         # A plugin without devices may be about to register again: its pods wait for it.
         allocatable |= {name: str(healthy) for name, (count, healthy) in self.reporter.devices().items() if count}
@@ -130,21 +130,21 @@ class Kubelet:
         worker.update(pod)
         if not worker.is_active:
             return
-        if why := refusal(pod, self.housekeeper.pressures):
-            worker.refuse(why)
-        elif obstacle := unsupported(pod, self._settings.unsafe_sysctls) or rejection(pod, others, allocatable):
-            worker.refuse(obstacle.message, obstacle.reason)
+        if message := refusal(pod, self.housekeeper.pressures):
+            worker.refuse(message)
+        elif rejected := unsupported(pod, self._settings.unsafe_sysctls) or rejection(pod, others, allocatable):
+            worker.refuse(rejected.message, rejected.reason)
 
-    def _judge_resize(self, pod: core.Pod) -> Refusal | None:
+    def _admit_resize(self, pod: core.Pod) -> Refusal | None:
         return resize_refusal(pod, self._others(pod), offer(self.reporter.identity, self.reporter.machine))
 
     def _others(self, pod: core.Pod) -> list[core.Pod]:
         """The other pods that the node has to run."""
         workers = (worker for uid, worker in self.workers.items() if uid != pod.metadata.uid)
-        going_on = (worker for worker in workers if not worker.is_over and not worker.is_refused)
-        return [worker.subject.pod for worker in going_on if worker.subject.pod is not None]
+        live = (worker for worker in workers if not worker.is_over and not worker.is_refused)
+        return [worker.subject.pod for worker in live if worker.subject.pod is not None]
 
-    def _look_at(self, uid: str) -> None:
+    def _sync_pod(self, uid: str) -> None:
         worker = self.workers.get(uid)
         if worker is None and not self.pods.has_synced:
             return  # until the API's pods are listed, every pod of the runtime would look like an orphan
@@ -153,9 +153,9 @@ class Kubelet:
             worker = self._worker(uid)
         worker.poke()
 
-    def _runtime_up(self, answers: bool) -> None:
+    def _runtime_up(self, is_up: bool) -> None:
         self.reporter.poke()
-        if answers:
+        if is_up:
             for worker in self.workers.values():
                 worker.poke()
 
@@ -164,7 +164,7 @@ class Kubelet:
         if worker is None:
             assert self._tasks is not None
             worker = self.workers[uid] = PodWorker(services or self.services, uid)
-            worker.judge_resize = self._judge_resize
+            worker.judge_resize = self._admit_resize
             self._tasks.create_task(self._run_worker(worker), name=f"pod-{uid}")
         return worker
 

@@ -1,4 +1,4 @@
-"""``python -m control kubelet``: the node agent of one machine."""
+"""The kubelet's entry point, ``python -m control kubelet``: flags and wiring."""
 
 import argparse
 import asyncio
@@ -69,22 +69,22 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
         default="",
         help="range of pod addresses on this node; default: the control plane assigns one",
     )
-    add("--machine-ip", default="", help="address of this machine, if other machines cannot reach --node-ip")
+    add("--machine-ip", default="", help="address of this host, if other hosts cannot reach --node-ip")
     add("--host-netns", type=Path, metavar="FILE", help="network namespace of hostNetwork pods; default: the kubelet's")
-    add("--wireguard-key", type=Path, metavar="FILE", help="key of this machine: publish its public half in the node")
+    add("--wireguard-key", type=Path, metavar="FILE", help="private key of this host; its public key is published")
     add("--wireguard-port", type=int, default=51820, metavar="PORT", help="UDP port at which the proxy uses this key")
     add("--max-pods", type=int, default=PODS_MAX, help="maximum number of pods on this node")
     add("--runtime-endpoint", default="unix:///run/knarr/cri.sock", help="socket of the CRI runtime")
     add(
         "--shared-runtime",
         action="store_true",
-        help="the runtime was there before: leave pods of others alone, and give it a network for pods if it has none",
+        help="use an external runtime: ignore pods of other kubelets, and configure its pod network if it has none",
     )
     add("--root-dir", type=Path, default=Path("/var/lib/knarr/kubelet"), help="directory for volumes and logs of pods")
     add(
         "--cgroup-root",
         default="",
-        help="parent cgroup of pods; default: one named after --root-dir, so that several nodes can share a machine",
+        help="parent cgroup of pods; default: one named after --root-dir, so that several nodes can share a host",
     )
     add("--listen", default="127.0.0.1:10250", help="address of the kubelet's API (HTTP and gRPC)")
     add("--tls-cert-file", type=Path, help="server certificate of this node")
@@ -107,8 +107,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def _tunnel(args: argparse.Namespace) -> str:
-    """The key and port that other machines need to encrypt traffic to this one, as ``KEY:PORT``. Raises OSError,
-    ValueError."""
+    """The ``KEY:PORT`` that other hosts need to encrypt traffic to this one. Raises OSError, ValueError."""
     if args.wireguard_key is None:
         return ""
     from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
@@ -120,7 +119,7 @@ def _tunnel(args: argparse.Namespace) -> str:
 async def serve(args: argparse.Namespace) -> None:
     """Run the kubelet until cancelled. The pods keep running afterwards."""
     os.umask(0o022)  # containers' users must be able to read their files; private files get a mode of their own
-    settings, renewed = _settings(args), _renewed(args)
+    settings, rotated = _settings(args), _certificates_to_rotate(args)
     async with services(args, settings) as (shared, service_informer):
         identity = Identity(
             args.node_name, args.node_ip, int(args.listen.rpartition(":")[2]), labels=_labels(args.node_labels),
@@ -138,8 +137,8 @@ async def serve(args: argparse.Namespace) -> None:
         async with running(server, [args.listen], tls, services=[SERVICE]):
             log.info("kubelet started", extra={"node": args.node_name, "runtime": args.runtime_endpoint})
             async with asyncio.TaskGroup() as tasks:
-                for own in renewed:
-                    tasks.create_task(run_rotation(shared.client, args.node_name, own), name="rotation")
+                for certificate in rotated:
+                    tasks.create_task(run_rotation(shared.client, args.node_name, certificate), name="rotation")
                 if args.apiservers_file:
                     tasks.create_task(follow(shared.client, args.apiservers_file), name="apiservers")
                 tasks.create_task(WorkloadImages(shared.client, shared.runtime).run(), name="workload-images")
@@ -160,19 +159,19 @@ def _http_loader(args: argparse.Namespace, kubelet: Kubelet, secure: bool) -> Lo
     return load
 
 
-def _renewed(args: argparse.Namespace) -> list[Own]:
+def _certificates_to_rotate(args: argparse.Namespace) -> list[Own]:
     """The certificates that this kubelet renews. Exits with an error message if they are not in files."""
     if not args.rotate_certificates:
         return []
-    mine = client_tls(args)
-    if mine is None or mine.cert.is_relative_to("/proc") or args.tls_cert_file is None:
+    tls = client_tls(args)
+    if tls is None or tls.cert.is_relative_to("/proc") or args.tls_cert_file is None:
         raise SystemExit(
             "error: --rotate-certificates needs --tls-cert-file, and a client certificate in a file that is named by "
             "--client-certificate or the kubeconfig"
         )
     hosts = (args.node_name, args.node_ip, "localhost", "127.0.0.1")
     return [
-        Own(mine.cert, mine.key, nodecertificates.CLIENT),
+        Own(tls.cert, tls.key, nodecertificates.CLIENT),
         Own(args.tls_cert_file, args.tls_private_key_file, nodecertificates.SERVING, hosts, args.node_ip),
     ]
 
@@ -188,9 +187,9 @@ def _settings(args: argparse.Namespace) -> Settings:
 
 
 def prepare(root: Path) -> None:
-    """Make the kubelet's directories. Only root may read ``pods``, since it holds secrets.
+    """Create the kubelet's directories. Only root may read ``pods``, since it holds secrets.
 
-    The manifests of drivers mount those of the plugins, and expect that they exist.
+    The manifests of drivers mount the plugin directories, and expect them to exist.
     """
     for name in ("pods", "logs", "plugins", "plugins_registry", "device-plugins"):
         (root / name).mkdir(parents=True, exist_ok=True)
@@ -201,13 +200,13 @@ def prepare(root: Path) -> None:
 async def services(
     args: argparse.Namespace, settings: Settings = DEFAULTS
 ) -> AsyncIterator[tuple[Services, Informer[core.Service]]]:
-    """The services that all pods' workers share, open for the length of the block. Waits until the runtime answers."""
+    """The services that all pod workers share, open for the duration of the block. Waits until the runtime responds."""
     root: Path = args.root_dir.absolute()
     prepare(root)
     cgroup_root = args.cgroup_root or own_cgroup(root)
     runtime = Runtime(args.runtime_endpoint, cgroup_root if args.shared_runtime else "")
     try:
-        version = await _answer_of(runtime)
+        version = await _wait_for_runtime(runtime)
         machine = read_machine(root)
         node = Node(
             name=args.node_name,
@@ -228,12 +227,12 @@ async def services(
             informer: Informer[core.Service] = Informer(client, core.Service)
             plugins = Plugins(client, args.node_name, root / "plugins_registry")
             stages = root / "plugins/kubernetes.io/csi"
-            neighbours = Neighbours(client, runtime, args.node_name, client_tls(args))
+            peers = Neighbours(client, runtime, args.node_name, client_tls(args))
             yield (
                 Services(
                     client=client,
                     runtime=runtime,
-                    images=Images(runtime, fetch=neighbours.fetch, records=PullRecords(root / "pulled-images")),
+                    images=Images(runtime, fetch=peers.fetch, records=PullRecords(root / "pulled-images")),
                     volumes=Volumes(root / "pods"),
                     node=node,
                     read_dns=functools.partial(read_dns, args),
@@ -258,7 +257,7 @@ def own_cgroup(root_dir: Path) -> str:
     return f"/knarr_{hashlib.sha256(os.fsencode(root_dir)).hexdigest()[:8]}"
 
 
-async def _answer_of(runtime: Runtime) -> cri.VersionResponse:
+async def _wait_for_runtime(runtime: Runtime) -> cri.VersionResponse:
     """Wait for the runtime, which may start after the kubelet, and return its version."""
     waiting = False
     while True:

@@ -19,16 +19,15 @@ from protos.k8s import core_v1_pb2 as core
 
 
 class BadManifest(Exception):
-    """A file that describes no static pod; the text says why."""
+    """A file that does not describe a valid static pod."""
 
 
-def manifests(place: Path) -> Iterator[Path]:
-    """The files to read: ``place`` itself, or those in the directory whose names do not begin with a dot. Raises
-    OSError."""
-    if place.is_file():
-        yield place
-    elif place.exists():
-        yield from (path for path in sorted(place.iterdir()) if path.is_file() and not path.name.startswith("."))
+def manifests(source: Path) -> Iterator[Path]:
+    """The files to read: ``source`` itself, or the files in that directory except dotfiles. Raises OSError."""
+    if source.is_file():
+        yield source
+    elif source.exists():
+        yield from (path for path in sorted(source.iterdir()) if path.is_file() and not path.name.startswith("."))
 
 
 def read(path: Path, node: str) -> core.Pod:
@@ -53,22 +52,22 @@ def static_pod(text: str, path: str, node: str) -> core.Pod:
         raise BadManifest("metadata.name: Required value")
     set_defaults(pod)
     digest = hashlib.sha256(f"{node}\0{path}\0{text}".encode()).hexdigest()[:32]
-    about = pod.metadata
-    about.uid = digest
-    about.name, about.namespace = f"{about.name}-{node.lower()}", about.namespace or "default"
-    about.annotations.update({SOURCE: "file", HASH: digest})
+    metadata = pod.metadata
+    metadata.uid = digest
+    metadata.name, metadata.namespace = f"{metadata.name}-{node.lower()}", metadata.namespace or "default"
+    metadata.annotations.update({SOURCE: "file", HASH: digest})
     pod.spec.nodeName = node
     pod.spec.tolerations.add(operator="Exists", effect="NoExecute")
     pod.status.phase = "Pending"
-    if faults := validate(pod):
-        raise BadManifest("; ".join(f"{each.field}: {each.message}" for each in faults))
+    if field_errors := validate(pod):
+        raise BadManifest("; ".join(f"{error.field}: {error.message}" for error in field_errors))
     if references := sorted(_references(pod)):
-        raise BadManifest(f"static pods must not refer to objects of the API: {', '.join(references)}")
+        raise BadManifest(f"static pods must not refer to API objects: {', '.join(references)}")
     return pod
 
 
 def _references(pod: core.Pod) -> Iterator[str]:
-    """The pod's references to objects of the API. A static pod must start without it."""
+    """The pod's references to API objects. A static pod must be able to start without the API server."""
     maps, secrets = wanted_objects(pod)
     secrets |= {reference.name for reference in pod.spec.imagePullSecrets}
     names = {"configmap": maps, "secret": secrets, "persistentvolumeclaim": set(claims.used_by(pod))}

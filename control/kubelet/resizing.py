@@ -15,7 +15,7 @@ log = logging.getLogger(__name__)
 
 
 async def resize_container(subject: Subject, action: ResizeContainer) -> None:
-    """Change the limits of a running container. Raises RuntimeFailed, OSError."""
+    """Change the limits of a running container. Raises RuntimeCallError, OSError."""
     runtime, limits = subject.services.runtime, action.limits
     if limits.memory_bytes:
         response = await runtime.call("ContainerStats", cri.ContainerStatsRequest(container_id=action.id))
@@ -26,7 +26,7 @@ async def resize_container(subject: Subject, action: ResizeContainer) -> None:
 
 
 async def resize_pod(subject: Subject, pod: core.Pod, action: ResizePod) -> None:
-    """Change the limits of a running pod. Raises RuntimeFailed, OSError."""
+    """Change the limits of a running pod. Raises RuntimeCallError, OSError."""
     if action.limits.memory_bytes:
         request = cri.ListContainerStatsRequest(filter=cri.ContainerStatsFilter(pod_sandbox_id=action.id))
         response = await subject.services.runtime.call("ListContainerStats", request)
@@ -36,7 +36,7 @@ async def resize_pod(subject: Subject, pod: core.Pod, action: ResizePod) -> None
 
 
 async def limit_pod(subject: Subject, pod: core.Pod, sandbox_id: str, limits: Limits) -> None:
-    """Limit the cgroup of a sandbox that has a container. Only knarr's runtime offers this. Raises RuntimeFailed."""
+    """Limit the cgroup of a sandbox that has a container. Needs knarr's runtime. Raises RuntimeCallError."""
     request = SetLimitsRequest(pod_sandbox_id=sandbox_id, resources=qos.to_cri(limits))
     request.resources.hugepage_limits.extend(hugepages.limits(pod, None, ()))
     try:
@@ -49,6 +49,6 @@ async def limit_pod(subject: Subject, pod: core.Pod, sandbox_id: str, limits: Li
 
 
 def _check_usage(what: str, limits: Limits, used: int) -> None:
-    """Refuse a memory limit that would kill processes. Raises OSError."""
+    """Reject a memory limit that would kill processes. Raises OSError."""
     if used > limits.memory_bytes:
         raise OSError(f"cannot set {what} memory limit ({limits.memory_bytes}) below current usage ({used})")

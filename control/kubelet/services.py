@@ -1,4 +1,4 @@
-"""``Services``: what all pods of a node share. ``Subject``: the known state of one pod, for all parts of its worker."""
+"""``Services``: what all pods of a node share. ``PodState``: one pod's known state, for all parts of its worker."""
 
 import time
 from collections.abc import Callable, Mapping
@@ -40,7 +40,7 @@ class Services:
     mounter: Mounter | None = None
     """Mounts volumes of storage drivers."""
     devices: Devices | None = None
-    """Has drivers prepare devices."""
+    """Prepares devices through DRA drivers."""
     device_plugins: DevicePlugins | None = None
     read_dns: Callable[[], DNS] | None = None
     """Reads the node's resolver settings, which change with its networks. None: those in ``node`` stay valid."""
@@ -51,7 +51,7 @@ class Services:
 
 
 class Subject:
-    """The facts about one pod: ``pod`` from the API (None if it has no such pod), ``runtime`` as last observed."""
+    """The state of one pod: ``pod`` from the API (None if it has no such pod), ``runtime`` as last observed."""
 
     def __init__(self, services: Services, uid: str) -> None:
         self.services, self.uid = services, uid
@@ -65,7 +65,7 @@ class Subject:
         """Where the pod's volumes are on the node, by name."""
 
     def accept(self, pod: core.Pod) -> bool:
-        """Take over a version of the pod, unless a newer one is known. True if it was taken."""
+        """Store a version of the pod, unless a newer one is known. True if it was stored."""
         if self.pod is not None and _version(pod) < _version(self.pod):
             return False
         self.pod = self.last_pod = pod
@@ -105,8 +105,8 @@ class Subject:
         parts = {"initContainers": init, "ephemeralContainers": added}
         part = next((part for part in parts if any(spec.name == container for spec in parts[part])), "containers")
         path = f"spec.{part}{{{container}}}" if container else ""
-        tell = self.services.recorder.normal if type_ == "Normal" else self.services.recorder.warning
-        tell(self.last_pod, reason, message, path)
+        record_event = self.services.recorder.normal if type_ == "Normal" else self.services.recorder.warning
+        record_event(self.last_pod, reason, message, path)
 
 
 def _version(pod: core.Pod) -> int:

@@ -1,7 +1,7 @@
-"""Runs the pods whose manifests are in a directory of this node, and shows each in the API as its mirror.
+"""Static pods: runs the pods whose manifests are in a directory of this node, and creates a mirror pod for each.
 
-A static pod has an ordinary worker, whose client is a ``StaticClient``: what the worker writes about its pod goes to
-the mirror, when the API answers. So static pods start and run without an API, which may be one of them.
+A static pod has an ordinary worker, whose client is a ``StaticClient``: the worker's writes go to the mirror pod when
+the API server is reachable. Static pods therefore start and run without an API server, which may be one of them.
 """
 
 import asyncio
@@ -20,7 +20,7 @@ from protos.k8s import core_v1_pb2 as core
 log = logging.getLogger(__name__)
 
 LOOK_S = 1.0
-"""Interval between two looks at the directory, seconds."""
+"""The interval between two scans of the directory, seconds."""
 RETRY_S = 2.0
 
 Start = Callable[[core.Pod, Client], PodWorker]
@@ -32,11 +32,11 @@ class Mirror:
 
     def __init__(self, client: Client, pod: core.Pod) -> None:
         self.pod = pod
-        """The pod as its worker knows it, with its status. It belongs to nobody else: others get copies."""
+        """The pod as its worker knows it, with its status. It is never shared: callers get copies."""
         self.worker: PodWorker | None = None
         self.is_over = False
         self.is_reported = False
-        """Whether the worker has told the status. Until then the mirror keeps what an earlier kubelet wrote."""
+        """Whether the worker has reported a status. Until then the mirror keeps what an earlier kubelet wrote."""
         self._client = client
         self._changed = asyncio.Event()
         self._changed.set()
@@ -47,9 +47,9 @@ class Mirror:
 
     def stop(self) -> None:
         """Stop the pod as if it had been deleted, with its grace period."""
-        about = self.pod.metadata
-        about.deletionTimestamp.seconds = int(time.time())
-        about.deletionGracePeriodSeconds = self.pod.spec.terminationGracePeriodSeconds
+        metadata = self.pod.metadata
+        metadata.deletionTimestamp.seconds = int(time.time())
+        metadata.deletionGracePeriodSeconds = self.pod.spec.terminationGracePeriodSeconds
         if self.worker is not None:
             self.worker.update(meta.copy_of(self.pod))
 
@@ -61,7 +61,7 @@ class Mirror:
             self.worker.gone()
 
     async def run(self) -> None:
-        """Keep the mirror like the pod, until the pod is over and the mirror deleted."""
+        """Keep the mirror in sync with the pod, until the pod has terminated and the mirror is deleted."""
         while True:
             await self._changed.wait()
             self._changed.clear()
@@ -71,19 +71,21 @@ class Mirror:
                 if is_last:
                     return
             except errors.ApiError as err:
-                facts = {"pod": meta.key(self.pod), "cause": err.message}
-                log.info("cannot write the mirror of a static pod, will retry", extra=facts)
+                fields = {"pod": meta.key(self.pod), "cause": err.message}
+                log.info("cannot write the mirror of a static pod, will retry", extra=fields)
                 await asyncio.sleep(RETRY_S)
                 self._changed.set()
 
     async def _write(self) -> None:
-        about = self.pod.metadata
+        metadata = self.pod.metadata
         # A node may not get a pod that does not exist, or is on another node.
-        own = f"metadata.name={about.name},spec.nodeName={self.pod.spec.nodeName}"
-        mirror = next(iter((await self._client.list(core.Pod, about.namespace, field_selector=own)).items), None)
+        selector = f"metadata.name={metadata.name},spec.nodeName={self.pod.spec.nodeName}"
+        mirror = next(
+            iter((await self._client.list(core.Pod, metadata.namespace, field_selector=selector)).items), None
+        )
         if mirror is not None and not is_mirror(mirror):
             raise errors.Conflict(f"another pod has the name of the static pod {meta.key(mirror)}: delete it")
-        is_stale = mirror is not None and mirror.metadata.annotations[MIRROR] != about.uid
+        is_stale = mirror is not None and mirror.metadata.annotations[MIRROR] != metadata.uid
         if mirror is not None and (self.is_over or is_stale or meta.is_deleting(mirror)):
             await delete(self._client, mirror)
             mirror = None
@@ -99,7 +101,7 @@ class Mirror:
 
 
 def mirror_of(pod: core.Pod, node: core.Node) -> core.Pod:
-    """The mirror of a static pod. It goes when its node goes. Pure."""
+    """The mirror of a static pod. It is deleted with its node. Pure."""
     mirror: core.Pod = meta.copy_of(pod)
     mirror.ClearField("status")
     mirror.metadata.ClearField("uid")
@@ -110,16 +112,16 @@ def mirror_of(pod: core.Pod, node: core.Node) -> core.Pod:
 
 
 async def delete(client: Client, mirror: core.Pod) -> None:
-    """Delete a mirror at once: it has no containers to wait for."""
-    about = mirror.metadata
+    """Delete a mirror immediately: it has no containers to wait for."""
+    metadata = mirror.metadata
     try:
-        await client.delete(core.Pod, about.name, about.namespace, grace_period_seconds=0, uid=about.uid)
+        await client.delete(core.Pod, metadata.name, metadata.namespace, grace_period_seconds=0, uid=metadata.uid)
     except (errors.NotFound, errors.Conflict):
-        log.debug("mirror is gone already", extra={"pod": meta.key(mirror)})
+        log.debug("mirror is already gone", extra={"pod": meta.key(mirror)})
 
 
 class StaticClient:
-    """The API as the worker of a static pod sees it: with that pod in it. All else is as for others."""
+    """The client of a static pod's worker: handles requests for that pod locally, and forwards all others."""
 
     def __init__(self, client: Client, mirror: Mirror) -> None:
         self._client, self._mirror = client, mirror
@@ -134,7 +136,7 @@ class StaticClient:
         return await self._client.get(cls, name, namespace=namespace)
 
     async def update_status(self, pod: core.Pod) -> core.Pod:
-        """Take the new status. It suspends nowhere, so the worker misses no other change of the pod."""
+        """Store the new status. This never suspends, so the worker misses no other change of the pod."""
         self._mirror.pod.status.CopyFrom(pod.status)
         self._mirror.is_reported = True
         self._mirror.poke()
@@ -147,10 +149,10 @@ class StaticClient:
 
 
 class StaticPods:
-    """The static pods of a node. ``place`` is a directory or a file; None: there are none."""
+    """The static pods of a node. ``source`` is a directory or a file; None if there are no static pods."""
 
-    def __init__(self, client: Client, place: Path | None, node: str, start: Start) -> None:
-        self._client, self._place, self._node, self._start = client, place, node, start
+    def __init__(self, client: Client, source: Path | None, node: str, start: Start) -> None:
+        self._client, self._source, self._node, self._start = client, source, node, start
         self._mirrors: dict[str, Mirror] = {}
         self._seen: dict[Path, tuple[int, int, int]] = {}
         self._pods: dict[Path, core.Pod] = {}
@@ -162,7 +164,7 @@ class StaticPods:
 
     async def run(self) -> None:
         """Run until cancelled."""
-        if self._place is None:
+        if self._source is None:
             return
         async with asyncio.TaskGroup() as tasks:
             while True:
@@ -170,7 +172,7 @@ class StaticPods:
                 await asyncio.sleep(LOOK_S)
 
     async def heard(self, mirror: core.Pod, is_gone: bool) -> None:
-        """A mirror in the API has changed or gone. Delete one that has no pod."""
+        """Handle a mirror that has changed or was deleted in the API. Delete one that has no static pod."""
         while (known := self._mirrors.get(meta.key(mirror))) is None and not is_gone:
             try:
                 return await delete(self._client, mirror)
@@ -183,16 +185,16 @@ class StaticPods:
     def look(self, tasks: asyncio.TaskGroup) -> None:
         """Read changed manifests; start new pods and stop those without a manifest."""
         self._read()
-        wanted = {meta.key(pod): pod for pod in self._pods.values()}
+        desired = {meta.key(pod): pod for pod in self._pods.values()}
         for key, mirror in list(self._mirrors.items()):
-            pod = wanted.get(key)
+            pod = desired.get(key)
             if mirror.is_over:
                 del self._mirrors[key]
             elif (pod is None or pod.metadata.uid != mirror.pod.metadata.uid) and not meta.is_deleting(mirror.pod):
-                log.info("stopping static pod, its manifest is gone or new", extra={"pod": key})
+                log.info("stopping static pod, its manifest was removed or changed", extra={"pod": key})
                 mirror.stop()
-        for key, pod in wanted.items():
-            if key not in self._mirrors:  # else its predecessor has not ended yet
+        for key, pod in desired.items():
+            if key not in self._mirrors:  # otherwise its predecessor has not terminated yet
                 log.info("starting static pod", extra={"pod": key})
                 mirror = self._mirrors[key] = Mirror(self._client, meta.copy_of(pod))
                 client = cast(Client, StaticClient(self._client, mirror))
@@ -200,28 +202,28 @@ class StaticPods:
                 tasks.create_task(mirror.run(), name=f"mirror-{key}")
 
     def _read(self) -> None:
-        """Read the files that have changed since the last look."""
-        from control.kubelet.manifests import manifests  # here: few nodes have static pods, and it takes memory
+        """Read the files that have changed since the last scan."""
+        from control.kubelet.manifests import manifests  # lazy: few nodes have static pods, and it takes memory
 
-        assert self._place is not None
+        assert self._source is not None
         stamps: dict[Path, tuple[int, int, int]] = {}
         try:
-            for path in manifests(self._place):
-                facts = path.stat()
-                stamps[path] = (facts.st_mtime_ns, facts.st_size, facts.st_ino)
+            for path in manifests(self._source):
+                info = path.stat()
+                stamps[path] = (info.st_mtime_ns, info.st_size, info.st_ino)
         except OSError as err:
             log.warning("cannot read the manifests of static pods", extra={"cause": str(err)})
             return
         for path in {*self._seen, *stamps}:
             if stamps.get(path) != self._seen.get(path):
                 if path in stamps:
-                    self._take(path)
+                    self._load(path)
                 else:
                     self._pods.pop(path, None)
         self._seen = stamps
 
-    def _take(self, path: Path) -> None:
-        """Read a file. If it is wrong, its pod stays as it was."""
+    def _load(self, path: Path) -> None:
+        """Read a file. If it is invalid, its pod stays unchanged."""
         from control.kubelet.manifests import BadManifest, read
 
         try:

@@ -30,21 +30,25 @@ class Tokens:
         self._services = services
         self._held: dict[TokenKey, tuple[str, float, float]] = {}
         """Each token with the time of its request, and the time at which to renew it."""
-        self._asking = asyncio.Lock()  # containers are prepared in parallel
+        self._lock = asyncio.Lock()  # containers are prepared in parallel
 
     async def of(self, pod: core.Pod) -> dict[TokenKey, str]:
         """The tokens that ``pod`` needs. Raises ConfigError if the API issues none."""
-        async with self._asking:
+        async with self._lock:
             for key in wanted_tokens(pod):
                 _, requested_at, renew_at = self._held.get(key, ("", 0.0, 0.0))
                 if not requested_at <= self._services.now() < renew_at:  # the clock may have been set back, too
-                    self._held[key] = await self._ask(pod, *key)
+                    self._held[key] = await self._request(pod, *key)
             return {key: token for key, (token, _, _) in self._held.items()}
 
-    async def _ask(self, pod: core.Pod, audience: str, life_s: int) -> tuple[str, float, float]:
-        began = self._services.now()
+    async def _request(self, pod: core.Pod, audience: str, life_s: int) -> tuple[str, float, float]:
+        requested_at = self._services.now()
         issued = await request_token(self._services.client, pod, audience, life_s)
         expires_at = issued.status.expirationTimestamp.seconds
-        if expires_at and abs(expires_at - issued.spec.expirationSeconds - began) > SKEW_S:
-            return issued.status.token, began, began  # the next refresh requests another
-        return issued.status.token, began, began + min(RENEW_AFTER * issued.spec.expirationSeconds, AGE_S_MAX)
+        if expires_at and abs(expires_at - issued.spec.expirationSeconds - requested_at) > SKEW_S:
+            return issued.status.token, requested_at, requested_at  # the next refresh requests another
+        return (
+            issued.status.token,
+            requested_at,
+            requested_at + min(RENEW_AFTER * issued.spec.expirationSeconds, AGE_S_MAX),
+        )

@@ -1,8 +1,8 @@
-"""The reconcile loop of one pod: observe the runtime, plan, start actions, report the status; again after each change.
+"""The pod worker, the reconcile loop of one pod: observe the runtime, plan, start actions, report the status.
 
 Actions run in tasks of their own, so the loop can react to a shorter grace period while a container is still stopping.
 An action does not start while another one with the same key runs. It also does not start in a round that observed the
-runtime before that other action ended: the observation is stale.
+runtime before that other action finished, because the observation is stale.
 """
 
 import asyncio
@@ -47,9 +47,9 @@ from protos.k8s import core_v1_pb2 as core
 log = logging.getLogger(__name__)
 
 RETRY_S, RETRY_MAX_S = 1.0, 10.0
-"""The first and the longest pause after a failed action, seconds. A pod waits this long for a late ConfigMap."""
+"""The first and the longest delay after a failed action, seconds. A pod waits this long for a late ConfigMap."""
 RESIZE_RETRY_S = 30.0
-"""Interval at which a refused resize is tried again, seconds."""
+"""Interval at which a pending resize is retried, seconds."""
 FORCED_GRACE_S = 1
 MESSAGE_BYTES_MAX = 4096
 LOG_LINES_MAX, LOG_BYTES_MAX = 80, 2048
@@ -59,7 +59,7 @@ REFRESH_S = 60.0
 
 
 class PodWorker:
-    """Runs one pod until neither the API nor the runtime has anything of it."""
+    """Runs one pod until it is gone from both the API and the runtime."""
 
     def __init__(self, services: Services, uid: str) -> None:
         self.services, self.uid = services, uid
@@ -84,19 +84,19 @@ class PodWorker:
         self._resized: dict[str, Limits] = {}
         self._replaced: set[str] = set()
         self.judge_resize: Callable[[core.Pod], Refusal | None] = lambda pod: None
-        """Says why the node cannot give a pod more resources. ``Kubelet`` sets it."""
+        """Returns why the node cannot allocate more resources to a pod. ``Kubelet`` sets it."""
         self.emptied = asyncio.Event()
         """Set once the pod uses no disk space on the node any more."""
 
     # -- notifications -------------------------------------------------------------------------------------------
 
     def update(self, pod: core.Pod) -> None:
-        """Take over a version of the pod from the API, unless a newer one is known."""
+        """Store a version of the pod from the API, unless a newer one is known."""
         old = self.subject.pod
         if self.subject.accept(pod):
             images = {spec.name: spec.image for spec in specs(old or pod)}
             for spec in specs(pod):
-                if images.get(spec.name) != spec.image:  # the pause after a failed pull belongs to the old image
+                if images.get(spec.name) != spec.image:  # the back-off after a failed pull belongs to the old image
                     self._failures.pop(spec.name, None)
             self.poke()
 
@@ -111,14 +111,14 @@ class PodWorker:
         self._wake.set()
 
     def clock_jumped(self) -> None:
-        """Drop the pauses that were computed by the previous clock, and refresh the pod's tokens."""
+        """Drop the delays that were computed before the clock jumped, and refresh the pod's tokens."""
         self._tried.clear()
         self._failures.clear()
         self._refresh.set()
         self.poke()
 
     def evict(self, eviction: Eviction) -> None:
-        """Stop the pod for good: its phase becomes Failed, and its logs and files are removed."""
+        """Stop the pod permanently: its phase becomes Failed, and its logs and files are removed."""
         if self._eviction is None:
             self.subject.event("Warning", eviction.reason, eviction.message)
             log.info("evicting pod", extra={"pod": self.subject.key, "reason": eviction.message})
@@ -132,7 +132,7 @@ class PodWorker:
         self.is_refused = True
 
     def discard(self) -> None:
-        """Free the pod's disk space, logs included, once the pod is over."""
+        """Free the pod's disk space, logs included, once the pod has terminated."""
         self._discard = True
         self.poke()
 
@@ -155,7 +155,7 @@ class PodWorker:
     # -- the loop ------------------------------------------------------------------------------------------------
 
     async def run(self) -> None:
-        """Run rounds until nothing is left of the pod. An exception is a bug or a broken node: it ends the kubelet."""
+        """Run rounds until nothing is left of the pod. An exception (a bug or a broken node) stops the kubelet."""
         pod_uid.set(self.uid)
         async with asyncio.TaskGroup() as tasks:
             refreshing = tasks.create_task(self._refresh_volumes(), name="refresh-volumes")
@@ -192,7 +192,7 @@ class PodWorker:
         try:
             runtime = await self._observe()
         except RuntimeFailed as err:
-            log.debug("runtime does not answer", extra={"pod": self.subject.key, "cause": str(err)})
+            log.debug("runtime is not responding", extra={"pod": self.subject.key, "cause": str(err)})
             return now + RETRY_S
         if runtime != self.subject.runtime:
             self._tried.clear()
@@ -226,10 +226,10 @@ class PodWorker:
             tasks.create_task(self._perform(action), name=" ".join(action.key))
         if pod is not None and not destroys:
             await self._report(pod, runtime, view, now)
-        held = [self._tried[action][1] for action in idle if action not in fresh]
+        retry_times = [self._tried[action][1] for action in idle if action not in fresh]
         if refusal is not None:
-            held.append(now + RESIZE_RETRY_S)
-        return self._earliest([*held, *([] if plan.wake_at is None else [plan.wake_at])], now)
+            retry_times.append(now + RESIZE_RETRY_S)
+        return self._earliest([*retry_times, *([] if plan.wake_at is None else [plan.wake_at])], now)
 
     def _view(self) -> View:
         dead = self.services.dead
@@ -248,23 +248,23 @@ class PodWorker:
 
     def _may_try(self, action: Action, now: float) -> bool:
         """False while an action that had no effect is in back-off, so that the loop cannot spin on a faulty runtime."""
-        times, again_at = self._tried.get(action, (0, 0.0))
-        if now < again_at:
+        times, retry_at = self._tried.get(action, (0, 0.0))
+        if now < retry_at:
             return False
         self._tried[action] = (times + 1, now + min(RETRY_S * 2**times, RETRY_MAX_S))
         return True
 
     async def _observe(self) -> PodRuntime:
         runtime = await self.services.runtime.observe(self.uid)
-        ended = [c for c in runtime.containers if c.over and c.message_path and not c.message]
-        if ended:
-            messages = await asyncio.to_thread(lambda: {c.id: self._last_words(c) for c in ended})
+        exited = [c for c in runtime.containers if c.over and c.message_path and not c.message]
+        if exited:
+            messages = await asyncio.to_thread(lambda: {c.id: self._termination_message(c) for c in exited})
             containers = tuple(replace(c, message=messages.get(c.id, c.message)) for c in runtime.containers)
             runtime = replace(runtime, containers=containers)
         return replace(runtime, grace_s=FORCED_GRACE_S) if self._forced else runtime
 
-    def _last_words(self, container: Container) -> str:
-        """The termination message of an ended container: from its file, or from its log if the spec says so."""
+    def _termination_message(self, container: Container) -> str:
+        """The termination message of an exited container: from its file, or from its log if the spec requests that."""
         try:
             with Path(container.message_path).open("rb") as file:
                 message = file.read(MESSAGE_BYTES_MAX).decode(errors="replace")
@@ -312,7 +312,7 @@ class PodWorker:
                         "cannot update files of mounted objects", extra={"pod": self.subject.key, "cause": str(err)}
                     )
 
-    # -- acting --------------------------------------------------------------------------------------------------
+    # -- actions -------------------------------------------------------------------------------------------------
 
     async def _perform(self, action: Action) -> None:
         name = action.name if isinstance(action, StartContainer | PullImage) else ""
@@ -333,15 +333,15 @@ class PodWorker:
         except (RuntimeFailed, OSError) as err:
             self._failed(action, name, err)
         except errors.ApiError as err:
-            facts = {"pod": self.subject.key, "action": action.key[0], "cause": err.message}
-            log.info("apiserver refused the action", extra=facts)
+            fields = {"pod": self.subject.key, "action": action.key[0], "cause": err.message}
+            log.info("apiserver refused the action", extra=fields)
         finally:
             self._busy.discard(action.key)
             self.poke()
 
     def _failed(self, action: Action, name: str, err: RuntimeFailed | OSError) -> None:
-        facts = {"pod": self.subject.key, "action": " ".join(action.key), "cause": str(err)}
-        log.warning("action failed", extra=facts)
+        fields = {"pod": self.subject.key, "action": " ".join(action.key), "cause": str(err)}
+        log.warning("action failed", extra=fields)
         if isinstance(action, ResizeContainer | ResizePod):
             self._resize_error = str(err)
         elif isinstance(action, RunSandbox):
@@ -357,11 +357,13 @@ class PodWorker:
         if retry_at is None:
             delay = self._delays[name] = min(2 * self._delays.get(name, RETRY_S / 2), RETRY_MAX_S)
             retry_at = now + delay
-        held = self._failures.get(name)
-        at = held.at if held is not None and held.reason == reason and held.retry_at == retry_at else now
+        previous = self._failures.get(name)
+        at = (
+            previous.at if previous is not None and previous.reason == reason and previous.retry_at == retry_at else now
+        )
         self._failures[name] = Failure(reason, message, at, retry_at)
 
-    def _later(self, delay_s: float) -> None:
+    def _wake_after(self, delay_s: float) -> None:
         asyncio.get_running_loop().call_later(delay_s, self.poke)
 
     # -- reporting -----------------------------------------------------------------------------------------------
@@ -370,41 +372,41 @@ class PodWorker:
         """Write the pod's status if it differs from the API's. After a conflict read the newer pod and start again."""
         services = self.services
         status = pod_status(pod, runtime, view, now, services.node.ip, services.runtime_name)
-        self._tell_backoff(pod, status)
+        self._record_backoff(pod, status)
         if status == pod.status:
             return
         changed: core.Pod = meta.copy_of(pod)
         changed.status.CopyFrom(status)
         try:
-            self._wrote(await services.client.update_status(changed))
+            self._store_pod(await services.client.update_status(changed))
         except errors.Conflict:
             await self._reread(pod)
         except errors.NotFound:
             log.debug("pod is gone", extra={"pod": self.subject.key})
         except errors.ApiError as err:
             log.info("cannot report pod status", extra={"pod": self.subject.key, "cause": err.message})
-            self._later(RETRY_S)
+            self._wake_after(RETRY_S)
 
     async def _reread(self, pod: core.Pod) -> None:
         try:
             newest = await self.services.client.get(core.Pod, pod.metadata.name, namespace=pod.metadata.namespace)
         except errors.ApiError as err:
             log.debug("cannot read pod", extra={"pod": self.subject.key, "cause": err.message})
-            self._later(RETRY_S)
+            self._wake_after(RETRY_S)
             return
         newer = newest.metadata.resourceVersion != pod.metadata.resourceVersion
         if newest.metadata.uid == self.uid and newer:
-            self._wrote(newest)
+            self._store_pod(newest)
             self.poke()
         else:
-            self._later(RETRY_S)
+            self._wake_after(RETRY_S)
 
-    def _wrote(self, pod: core.Pod) -> None:
-        """Take over a version that this worker wrote or read, unless the pod was deleted meanwhile."""
+    def _store_pod(self, pod: core.Pod) -> None:
+        """Store a version that this worker wrote or read, unless the pod was deleted meanwhile."""
         if self.subject.pod is not None:
             self.subject.accept(pod)
 
-    def _tell_backoff(self, pod: core.Pod, status: core.PodStatus) -> None:
+    def _record_backoff(self, pod: core.Pod, status: core.PodStatus) -> None:
         for container in (*status.initContainerStatuses, *status.containerStatuses):
             reason = container.state.waiting.reason
             key = (container.name, reason, container.restartCount)
@@ -419,15 +421,15 @@ class PodWorker:
         self.subject.event("Warning", "ProbeWarning", f"{kind} probe warning: {message}", spec.name)
 
     async def _release(self) -> bool:
-        """Have drivers unmount the pod's volumes and release its devices. False if one cannot do so now."""
+        """Unmount the pod's CSI volumes and release its devices. False if a driver cannot do so now."""
         is_free = True
         for part in (self.services.mounter, self.services.devices, self.services.device_plugins):
             try:
                 if part is not None:
                     await part.release(self.uid)
             except (DriverFailed, OSError) as err:
-                facts = {"pod": self.subject.key, "cause": str(err)}
-                log.warning("cannot release the pod's volumes or devices", extra=facts)
+                fields = {"pod": self.subject.key, "cause": str(err)}
+                log.warning("cannot release the pod's volumes or devices", extra=fields)
                 is_free = False
         return is_free
 
@@ -443,9 +445,8 @@ class PodWorker:
     def _clean(self) -> None:
         """Remove the pod's logs, cgroups and directory. The directory is last: a new kubelet finds the pod by it."""
         volumes, node = self.services.volumes, self.services.node
-        remove_logs(
-            {Path(node.log_root), volumes.root.parent / "logs"}, self.uid
-        )  # the second directory: logs from before --pod-logs-dir was set
+        # The second directory has the logs from before --pod-logs-dir was set.
+        remove_logs({Path(node.log_root), volumes.root.parent / "logs"}, self.uid)
         if not self.services.node.systemd_cgroups:
             for parent in qos.cgroups_of(self.uid, self.services.node.cgroup_root):
                 cgroups.remove(parent, cgroups.hierarchies())
@@ -455,5 +456,5 @@ class PodWorker:
 def _backoff_text(pod: core.Pod, container: core.ContainerStatus) -> str:
     if container.state.waiting.reason == "ImagePullBackOff":
         return f'Back-off pulling image "{container.image}"'
-    where = f"{pod.metadata.name}_{pod.metadata.namespace}({pod.metadata.uid})"
-    return f"Back-off restarting failed container {container.name} in pod {where}"
+    pod_ref = f"{pod.metadata.name}_{pod.metadata.namespace}({pod.metadata.uid})"
+    return f"Back-off restarting failed container {container.name} in pod {pod_ref}"

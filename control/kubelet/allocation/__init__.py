@@ -1,1 +1,1 @@
-"""Resources that belong to one pod alone: devices and user ids."""
+"""The devices of pods, from device plugins and DRA drivers."""

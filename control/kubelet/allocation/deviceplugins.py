@@ -1,6 +1,6 @@
-"""Device plugins: each registers a resource such as ``nvidia.com/gpu``, lists its devices, and says how to use them.
+"""The device plugin manager. A plugin registers a resource such as ``nvidia.com/gpu``, and lists and allocates devices.
 
-Crash-only: a record in the pod's directory says which devices its containers have. A starting kubelet removes the
+Crash-only: a record in the pod's directory lists the devices of its containers. On startup the kubelet removes the
 plugins' sockets, which makes them register again. Source: Kubernetes' page "Device Plugins".
 """
 
@@ -33,10 +33,10 @@ log = logging.getLogger(__name__)
 
 VERSION = "v1beta1"
 RECORD = "devices.json"
-"""In a pod's directory: by resource and container, the ``ids`` of the devices and the plugin's ``answer``."""
+"""In a pod's directory: by resource and container, the device ``ids`` and the plugin's response (key ``answer``)."""
 CALL_S = 30.0
 NO_PINGS = (("grpc.keepalive_time_ms", 2**31 - 1),)
-"""Plugins end the connection of a client that pings, and the kernel reports a dead one anyway."""
+"""Plugins close the connection of a client that pings, and the kernel reports a dead connection anyway."""
 
 
 @dataclass
@@ -50,17 +50,17 @@ class Plugin:
 
 
 class DevicePlugins(RegistrationServicer):
-    """``place`` is the directory of the sockets, ``pods`` that of pods' files. Call ``run`` to let plugins register."""
+    """``socket_dir`` holds the sockets, ``pods`` the directories of pods. Call ``run`` to let plugins register."""
 
-    def __init__(self, place: Path, pods: Path) -> None:
-        self._place, self._pods = place, pods
+    def __init__(self, socket_dir: Path, pods: Path) -> None:
+        self._socket_dir, self._pods = socket_dir, pods
         self.plugins: dict[str, Plugin] = {}
         """The connected plugins, by resource."""
-        self._names = place.with_suffix(".json")
+        self._names = socket_dir.with_suffix(".json")
         self._resources: set[str] = set(read_record(self._names))
         """The resources that ever had a plugin. Without its plugin such a resource has no devices."""
         self._registered: asyncio.Queue[pb.RegisterRequest] = asyncio.Queue(100)  # when it is full, plugins wait
-        self._busy = asyncio.Lock()  # no two containers may choose at the same time
+        self._lock = asyncio.Lock()  # two containers must not be allocated devices at the same time
 
     def counts(self) -> dict[str, tuple[int, int]]:
         """(all, healthy) devices by resource."""
@@ -70,35 +70,35 @@ class DevicePlugins(RegistrationServicer):
     # -- registration --------------------------------------------------------------------------------------------
 
     async def run(self, changed: Callable[[], None]) -> None:
-        """Follow the plugins that register, until cancelled. ``changed`` is called when ``counts`` may differ."""
-        self._place.mkdir(parents=True, exist_ok=True)
-        for path in self._place.iterdir():
+        """Watch the plugins that register, until cancelled. ``changed`` is called when ``counts`` may differ."""
+        self._socket_dir.mkdir(parents=True, exist_ok=True)
+        for path in self._socket_dir.iterdir():
             if path.is_socket():
                 path.unlink(missing_ok=True)
         server = new_server()
         add_RegistrationServicer_to_server(self, server)
-        following: dict[str, asyncio.Task[None]] = {}
-        with Held(os.open(self._place, os.O_PATH | os.O_CLOEXEC)) as directory:
-            here = f"unix:///proc/self/fd/{directory}"  # the real path may be too long for a socket's address
-            async with running(server, [f"{here}/kubelet.sock"]), asyncio.TaskGroup() as tasks:
+        watchers: dict[str, asyncio.Task[None]] = {}
+        with Held(os.open(self._socket_dir, os.O_PATH | os.O_CLOEXEC)) as directory:
+            base_url = f"unix:///proc/self/fd/{directory}"  # the real path may be too long for a socket's address
+            async with running(server, [f"{base_url}/kubelet.sock"]), asyncio.TaskGroup() as tasks:
                 while True:
                     request = await self._registered.get()
-                    if (earlier := following.get(request.resource_name)) is not None:
+                    if (earlier := watchers.get(request.resource_name)) is not None:
                         earlier.cancel()
                         await asyncio.wait([earlier])
-                    follow = self._follow(request.resource_name, f"{here}/{request.endpoint}", changed)
-                    following[request.resource_name] = tasks.create_task(follow, name="device-plugin")
+                    follow = self._watch_plugin(request.resource_name, f"{base_url}/{request.endpoint}", changed)
+                    watchers[request.resource_name] = tasks.create_task(follow, name="device-plugin")
 
     async def Register(self, request: pb.RegisterRequest, context: grpc.aio.ServicerContext) -> pb.Empty:
         """Accept a plugin. It replaces an earlier one of the same resource."""
         if problem := refusal(request):
-            log.warning("refusing a device plugin", extra={"cause": problem})
+            log.warning("rejecting a device plugin", extra={"cause": problem})
             await context.abort(grpc.StatusCode.INVALID_ARGUMENT, problem)
         await self._registered.put(request)
         return pb.Empty()
 
-    async def _follow(self, resource: str, address: str, changed: Callable[[], None]) -> None:
-        """Keep the list of a plugin's devices current, until the plugin ends."""
+    async def _watch_plugin(self, resource: str, address: str, changed: Callable[[], None]) -> None:
+        """Keep the list of a plugin's devices current, until the plugin disconnects."""
         try:
             self._resources.add(resource)
             write_record(self._names, sorted(self._resources))
@@ -108,8 +108,8 @@ class DevicePlugins(RegistrationServicer):
                     stub, await stub.GetDevicePluginOptions(pb.Empty(), timeout=CALL_S, wait_for_ready=True)
                 )
                 log.info("device plugin registered", extra={"resource": resource})
-                async for listed in stub.ListAndWatch(pb.Empty()):
-                    health = {device.ID: device.health for device in listed.devices}
+                async for response in stub.ListAndWatch(pb.Empty()):
+                    health = {device.ID: device.health for device in response.devices}
                     plugin.count, plugin.healthy = len(health), [name for name in health if health[name] == "Healthy"]
                     self.plugins[resource] = plugin
                     changed()
@@ -123,12 +123,12 @@ class DevicePlugins(RegistrationServicer):
     # -- containers ----------------------------------------------------------------------------------------------
 
     async def of(self, pod: core.Pod, spec: core.Container) -> cri.ContainerConfig:
-        """Give a container its devices; returns what they add to its config. Raises ConfigError, OSError."""
+        """Allocate a container's devices and return what they add to its config. Raises ConfigError, OSError."""
         added = cri.ContainerConfig()
         for resource, count in amounts(spec.resources.limits).items():
             if count > 0 and resource in self._resources:
                 try:
-                    async with self._busy:
+                    async with self._lock:
                         _add(added, await self._allocate(pod, spec.name, resource, count))
                 except grpc.aio.AioRpcError as err:
                     raise ConfigError(f"device plugin of {resource}: {err.details()}") from err
@@ -137,7 +137,7 @@ class DevicePlugins(RegistrationServicer):
     async def _allocate(self, pod: core.Pod, container: str, resource: str, count: int) -> pb.ContainerAllocateResponse:
         """A container that restarts keeps its devices, unless one of them is no longer healthy."""
         if (plugin := self.plugins.get(resource)) is None:
-            raise ConfigError(f"the device plugin of {resource} does not run on this node")
+            raise ConfigError(f"the device plugin of {resource} is not running on this node")
         record = self._pods / pod.metadata.uid / RECORD
         content = read_record(record)
         held = content.setdefault(resource, {})
@@ -148,9 +148,9 @@ class DevicePlugins(RegistrationServicer):
                 raise ConfigError(f"{resource}: {count} requested, but {len(reused) + len(free)} free and healthy")
             ids = await _choose(plugin, reused, free, count)
             request = pb.AllocateRequest(container_requests=[pb.ContainerAllocateRequest(devices_ids=ids)])
-            if not (answers := (await plugin.stub.Allocate(request, timeout=CALL_S)).container_responses):
-                raise ConfigError(f"device plugin of {resource}: it did not answer for the container")
-            held[container] = {"ids": ids, "answer": answers[0].SerializeToString().hex()}
+            if not (responses := (await plugin.stub.Allocate(request, timeout=CALL_S)).container_responses):
+                raise ConfigError(f"device plugin of {resource}: it returned no response for the container")
+            held[container] = {"ids": ids, "answer": responses[0].SerializeToString().hex()}
             write_record(record, content)
         if plugin.options.pre_start_required:
             starting = pb.PreStartContainerRequest(devices_ids=held[container]["ids"])
@@ -163,31 +163,31 @@ class DevicePlugins(RegistrationServicer):
 
 
 def refusal(request: pb.RegisterRequest) -> str:
-    """Why a plugin cannot register, or "". Pure."""
-    from control.api.validation.amounts import is_extended  # here: most nodes have no plugin, and validation is large
+    """The reason why a plugin cannot register, or "". Pure."""
+    from control.api.validation.amounts import is_extended  # lazy: most nodes have no plugin, and validation is large
 
     if request.version != VERSION:
-        return f'the plugin speaks version "{request.version}", and this kubelet speaks {VERSION}'
+        return f'the plugin uses API version "{request.version}", but this kubelet supports {VERSION}'
     if not is_extended(request.resource_name):
-        return f'"{request.resource_name}" is no name of an extended resource, such as example.com/gpu'
+        return f'"{request.resource_name}" is not an extended resource name, such as example.com/gpu'
     if "/" in request.endpoint or not request.endpoint:
-        return f'the endpoint "{request.endpoint}" must be the name of a socket beside kubelet.sock'
+        return f'the endpoint "{request.endpoint}" must be the name of a socket in the directory of kubelet.sock'
     return ""
 
 
 def available(
     pod: core.Pod, container: str, healthy: Collection[str], own: Mapping[str, Any], others: Iterable[Mapping[str, Any]]
 ) -> tuple[list[str], list[str]]:
-    """The devices that a container can get: (those of its pod's init containers, those of nobody). Pure.
+    """The devices that a container can get: (those reusable from its pod's init containers, the free ones). Pure.
 
-    ``own`` and ``others``: what the containers of this pod and of the other pods have, as in their records.
+    ``own`` and ``others``: the allocations of this pod's containers and of the other pods, as in their records.
     """
-    ended = {container, *(spec.name for spec in pod.spec.initContainers if not is_sidecar(spec))}
-    users = [*(own[name] for name in own.keys() - ended), *(held for other in others for held in other.values())]
+    finished = {container, *(spec.name for spec in pod.spec.initContainers if not is_sidecar(spec))}
+    users = [*(own[name] for name in own.keys() - finished), *(held for other in others for held in other.values())]
     taken = {device for held in users for device in held["ids"]}
-    left = {device for name in own.keys() & ended for device in own[name]["ids"]}
+    reusable = {device for name in own.keys() & finished for device in own[name]["ids"]}
     usable = [device for device in healthy if device not in taken]
-    return [device for device in usable if device in left], [device for device in usable if device not in left]
+    return [device for device in usable if device in reusable], [device for device in usable if device not in reusable]
 
 
 async def _choose(plugin: Plugin, reused: list[str], free: list[str], count: int) -> list[str]:
@@ -198,18 +198,18 @@ async def _choose(plugin: Plugin, reused: list[str], free: list[str], count: int
         request.container_requests.add(
             available_deviceIDs=reused + free, must_include_deviceIDs=reused, allocation_size=count
         )
-        answers = (await plugin.stub.GetPreferredAllocation(request, timeout=CALL_S)).container_responses
-        preferred = [device for answer in answers for device in answer.deviceIDs if device in free]
+        responses = (await plugin.stub.GetPreferredAllocation(request, timeout=CALL_S)).container_responses
+        preferred = [device for response in responses for device in response.deviceIDs if device in free]
     return [*dict.fromkeys(reused + preferred + free)][:count]
 
 
-def _add(config: cri.ContainerConfig, answer: pb.ContainerAllocateResponse) -> None:
-    for name, value in sorted(answer.envs.items()):
+def _add(config: cri.ContainerConfig, response: pb.ContainerAllocateResponse) -> None:
+    for name, value in sorted(response.envs.items()):
         config.envs.add(key=name, value=value.encode())
-    for mount in answer.mounts:
+    for mount in response.mounts:
         config.mounts.add(container_path=mount.container_path, host_path=mount.host_path, readonly=mount.read_only)
-    for node in answer.devices:
+    for node in response.devices:
         config.devices.add(container_path=node.container_path, host_path=node.host_path, permissions=node.permissions)
-    for device in answer.cdi_devices:
+    for device in response.cdi_devices:
         config.CDI_devices.add(name=device.name)
-    config.annotations.update(answer.annotations)
+    config.annotations.update(response.annotations)

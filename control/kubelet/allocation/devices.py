@@ -1,7 +1,7 @@
-"""Has drivers prepare the devices that pods claim, and release them.
+"""The DRA manager: calls drivers to prepare and unprepare the devices that pods claim.
 
-Crash-only: a record in the pod's directory says what its claims have got, and is written before the driver is called.
-So a restarted kubelet releases what its predecessor prepared. Source: Kubernetes' page "Dynamic Resource Allocation".
+Crash-only: a record in the pod's directory lists its claims, and is written before the driver is called, so a restarted
+kubelet releases what its predecessor prepared. Source: Kubernetes' page "Dynamic Resource Allocation".
 """
 
 import asyncio
@@ -33,24 +33,24 @@ CALL_S = 45.0
 
 
 class Devices:
-    """``pods`` is the directory of pods' files."""
+    """Prepares the claimed devices of pods. ``pods`` holds the directories of pods."""
 
     def __init__(self, client: Client, plugins: Plugins, pods: Path) -> None:
         self._client, self._plugins, self._pods = client, plugins, pods
-        self._busy = asyncio.Lock()  # pods may share claims
+        self._lock = asyncio.Lock()  # pods may share claims
         self._ready: dict[str, Mapping[str, Any]] = {}
-        """The drivers' answers for the claims of pods, by the pods' uids. A restarted kubelet asks them again: the
-        machine may have restarted, too."""
+        """The drivers' responses for the claims of pods, by pod uid. A restarted kubelet calls the drivers again,
+        because the host may have rebooted."""
 
     async def of(self, pod: core.Pod, spec: core.Container) -> list[str]:
         """The ids (CDI) of the devices that a container gets. Raises ConfigError."""
         if not spec.resources.claims:
             return []
-        async with self._busy:
-            known = await self._prepared(pod)
+        async with self._lock:
+            known = await self._ensure_prepared(pod)
         return cdi_ids(spec, known)
 
-    async def _prepared(self, pod: core.Pod) -> Mapping[str, Any]:
+    async def _ensure_prepared(self, pod: core.Pod) -> Mapping[str, Any]:
         """The prepared devices of the pod's claims. Their drivers are called if they have not prepared them yet."""
         if (known := self._ready.get(pod.metadata.uid)) is not None:
             return known
@@ -58,7 +58,7 @@ class Devices:
         claims = {name: await self._claim(pod, claim_name) for name, claim_name in devices.claim_names(pod).items()}
         by_claim: dict[str, Any] = {
             name: {"namespace": claim.metadata.namespace, "name": claim.metadata.name, "uid": claim.metadata.uid}
-            | {"drivers": sorted({each.driver for each in claim.status.allocation.devices.results}), "devices": []}
+            | {"drivers": sorted({result.driver for result in claim.status.allocation.devices.results}), "devices": []}
             for name, claim in claims.items()
         }
         write_record(record, by_claim)
@@ -79,27 +79,29 @@ class Devices:
         except errors.NotFound as err:
             raise ConfigError(f'resourceclaim "{name}" not found') from err
         if not claim.status.HasField("allocation") or not devices.is_reserved(claim, pod):
-            raise ConfigError(f'resourceclaim "{name}" has no devices for this pod: only the scheduler gives them')
+            raise ConfigError(f'resourceclaim "{name}" has no devices for this pod: only the scheduler allocates them')
         return claim
 
     async def _prepare(self, driver: str, claims: Mapping[str, Mapping[str, str]]) -> dict[str, list[dict[str, Any]]]:
-        """A driver's answer for each claim. Raises DriverFailed."""
+        """A driver's response for each claim. Raises DriverError."""
         from protos.dra import dra_pb2 as dra
         from protos.dra.dra_pb2_grpc import DRAPluginStub
 
         async with open_channel(f"unix://{self._endpoint(driver)}") as channel:
-            request = dra.NodePrepareResourcesRequest(claims=[_message(each) for each in claims.values()])
+            request = dra.NodePrepareResourcesRequest(claims=[_message(claim) for claim in claims.values()])
             try:
-                answer = await DRAPluginStub(channel).NodePrepareResources(request, timeout=CALL_S)
+                response = await DRAPluginStub(channel).NodePrepareResources(request, timeout=CALL_S)
             except grpc.aio.AioRpcError as err:
                 raise DriverFailed(f"device driver {driver}: {err.details()}") from err
         by_claim = {}
         for name, claim in claims.items():
-            if claim["uid"] not in answer.claims or answer.claims[claim["uid"]].error:
-                why = answer.claims[claim["uid"]].error or "it did not answer for the claim"
-                raise DriverFailed(f'device driver {driver} cannot prepare resourceclaim "{claim["name"]}": {why}')
-            prepared = answer.claims[claim["uid"]].devices
-            by_claim[name] = [{"requests": [*each.request_names], "ids": [*each.cdi_device_ids]} for each in prepared]
+            if claim["uid"] not in response.claims or response.claims[claim["uid"]].error:
+                cause = response.claims[claim["uid"]].error or "it returned no result for the claim"
+                raise DriverFailed(f'device driver {driver} cannot prepare resourceclaim "{claim["name"]}": {cause}')
+            prepared = response.claims[claim["uid"]].devices
+            by_claim[name] = [
+                {"requests": [*device.request_names], "ids": [*device.cdi_device_ids]} for device in prepared
+            ]
         return by_claim
 
     def _endpoint(self, driver: str) -> str:
@@ -112,13 +114,13 @@ class Devices:
         record = self._pods / uid / RECORD
         if not record.exists():
             return
-        async with self._busy:
+        async with self._lock:
             others = [read_record(path) for path in self._pods.glob(f"*/{RECORD}") if path != record]
             used = {claim["uid"] for other in others for claim in other.values()}
             claims = read_record(record)
-            left = {name: claim for name, claim in claims.items() if claim["uid"] not in used}
-            for driver, names in _by_driver(left).items():
-                await self._unprepare(driver, [left[name] for name in names])
+            unused = {name: claim for name, claim in claims.items() if claim["uid"] not in used}
+            for driver, names in _by_driver(unused).items():
+                await self._unprepare(driver, [unused[name] for name in names])
             record.unlink()
             self._ready.pop(uid, None)
 
@@ -127,25 +129,25 @@ class Devices:
         from protos.dra.dra_pb2_grpc import DRAPluginStub
 
         async with open_channel(f"unix://{self._endpoint(driver)}") as channel:
-            request = dra.NodeUnprepareResourcesRequest(claims=[_message(each) for each in claims])
+            request = dra.NodeUnprepareResourcesRequest(claims=[_message(claim) for claim in claims])
             try:
-                answer = await DRAPluginStub(channel).NodeUnprepareResources(request, timeout=CALL_S)
+                response = await DRAPluginStub(channel).NodeUnprepareResources(request, timeout=CALL_S)
             except grpc.aio.AioRpcError as err:
                 raise DriverFailed(f"device driver {driver}: {err.details()}") from err
-        if failed := [each.error for each in answer.claims.values() if each.error]:
+        if failed := [result.error for result in response.claims.values() if result.error]:
             raise DriverFailed(f"device driver {driver} cannot release devices: {'; '.join(failed)}")
 
 
 def cdi_ids(spec: core.Container, claims: Mapping[str, Any]) -> list[str]:
-    """The ids of the devices for a container. ``claims``: what drivers gave, by the pod's names. Pure.
+    """The device ids for a container. ``claims``: the prepared claims, by their names in the pod's spec. Pure.
 
     A container names a claim, or one request of a claim.
     """
     ids: dict[str, None] = {}
-    for wanted in spec.resources.claims:
-        for device in claims.get(wanted.name, {}).get("devices", ()):
+    for reference in spec.resources.claims:
+        for device in claims.get(reference.name, {}).get("devices", ()):
             requests = {name.partition("/")[0] for name in device["requests"]}
-            if not wanted.request or not requests or wanted.request in requests:
+            if not reference.request or not requests or reference.request in requests:
                 ids.update(dict.fromkeys(device["ids"]))
     return [*ids]
 

@@ -1,7 +1,7 @@
-"""Gives each pod with ``hostUsers: false`` its own range of the node's user and group ids.
+"""User namespaces: allocates a range of the node's user and group ids to each pod with ``hostUsers: false``.
 
-The range is recorded in the pod's directory. So the pod keeps it when the kubelet or the machine restarts, and frees it
-when the directory is removed. Volumes are mounted with mapped ids, so the owners of their files do not depend on it.
+The range is recorded in the pod's directory, so the pod keeps it across kubelet restarts and reboots, and frees it when
+the directory is removed. Volumes are mounted with mapped ids, so the owners of their files do not depend on it.
 Source: Kubernetes' page "User Namespaces".
 """
 
@@ -24,7 +24,7 @@ if RIGHTS.is_confined:  # these are the only ids that a node without root has
 
 
 def is_wanted(pod: core.Pod) -> bool:
-    """Whether the pod asks for a user namespace."""
+    """Whether the pod requests a user namespace."""
     return pod.spec.HasField("hostUsers") and not pod.spec.hostUsers
 
 
@@ -41,7 +41,7 @@ def require_support(features: cri.RuntimeHandlerFeatures, handler: str) -> None:
 def free_range(uid: str, taken: Collection[int]) -> int:
     """The first id of a free range. Pure. Raises OSError.
 
-    The search starts at a place that the pod's uid decides. So the kubelets of one machine rarely try the same range.
+    The search starts at an offset derived from the pod's uid, so the kubelets of one host rarely try the same range.
     Without root it starts at the first range, so that a pod likely owns the files that its predecessor has written.
     """
     start = 0 if RIGHTS.is_confined else zlib.crc32(uid.encode()) % len(FIRSTS)
@@ -50,8 +50,8 @@ def free_range(uid: str, taken: Collection[int]) -> int:
             return first
     if RIGHTS.is_confined:
         raise OSError(
-            f"without root, this node has user ids for no {'further ' if FIRSTS else ''}pod with hostUsers: false: "
-            f"each needs {LENGTH} of yours in /etc/subuid and /etc/subgid"
+            f"without root, this node has no user ids for {'another' if FIRSTS else 'a'} pod with hostUsers: false: "
+            f"each needs {LENGTH} of your subordinate ids in /etc/subuid and /etc/subgid"
         )
     raise OSError(f"all {len(FIRSTS)} ranges of user ids are in use: delete finished pods with hostUsers: false")
 
@@ -77,7 +77,7 @@ def namespace_of(pod_dir: Path) -> cri.UserNamespace | None:
 
 
 def shift_of(pod_dir: Path) -> int:
-    """What to add to the ids of the files in a pod's volumes. It is 0 unless the kernel refuses to map them."""
+    """The offset to add to the ids of the files in a pod's volumes. It is 0 unless the kernel cannot map them."""
     return _read(pod_dir / RECORD) if RIGHTS.is_confined else 0
 
 
@@ -91,7 +91,7 @@ def _read(record: Path) -> int:
 
 
 def _ranges_of_processes() -> Iterator[int]:
-    """The ranges that this machine's processes use, such as the pods of its other nodes."""
+    """The ranges that this host's processes use, such as the pods of its other nodes."""
     for process in Path("/proc").glob("[0-9]*"):
-        with suppress(OSError, IndexError):  # the process has ended, or has no mapping yet
+        with suppress(OSError, IndexError):  # the process has exited, or has no mapping yet
             yield int((process / "uid_map").read_text().split()[1])

@@ -1,1 +1,1 @@
-"""The kubelet's HTTP API, as Kubernetes' apiserver, metrics-server and Prometheus call it."""
+"""The kubelet's APIs: gRPC for knarr's API server, and HTTP for that of Kubernetes, metrics-server and Prometheus."""

@@ -1,7 +1,7 @@
-"""Access control of the kubelet's HTTP API: asks the apiserver about tokens and rights, as Kubernetes' kubelet does.
+"""Authentication and authorization for the kubelet's HTTP API, delegated to the API server as in Kubernetes.
 
-A client has a certificate of the cluster's CA, or a bearer token (TokenReview). It needs a right on a subresource of
-this node (SubjectAccessReview). Source: Kubernetes' reference "Kubelet authentication/authorization".
+A client presents a certificate of the cluster's CA, or a bearer token (TokenReview). It needs permission on a
+subresource of this node (SubjectAccessReview). Source: Kubernetes' reference "Kubelet authentication/authorization".
 """
 
 import hashlib
@@ -20,9 +20,9 @@ VERBS = {"GET": "get", "HEAD": "get", "POST": "create", "PUT": "update", "PATCH"
 COARSE = {"stats": "stats", "metrics": "metrics", "logs": "log", "checkpoint": "checkpoint"}
 """The subresource for each first part of a path; all others need ``proxy``."""
 FINE = {"pods": "pods", "runningpods": "pods", "healthz": "healthz", "configz": "configz"}
-"""Subresources that suffice, too, instead of the all-embracing ``proxy``."""
+"""Fine-grained subresources that are accepted in place of ``proxy``."""
 TOKEN_S, ALLOWED_S, DENIED_S = 120.0, 300.0, 30.0
-"""How long answers of the apiserver are reused, seconds. Kubernetes' defaults."""
+"""How long responses of the API server are cached, seconds. Kubernetes' defaults."""
 ANSWERS_MAX = 4096
 
 
@@ -49,7 +49,7 @@ def caller_of(certificate: Mapping[str, Any]) -> Caller:
 
 
 class Access:
-    """Admits requests."""
+    """Authenticates and authorizes requests."""
 
     def __init__(self, client: Client, node: str) -> None:
         self._client, self._node = client, node
@@ -60,12 +60,12 @@ class Access:
         caller = caller_of(certificate) if certificate else await self._caller_of_token(authorization)
         if MASTERS in caller.groups:
             return
-        verb, wanted = VERBS.get(method, ""), subresources(path)
-        for subresource in wanted:
+        verb, accepted = VERBS.get(method, ""), subresources(path)
+        for subresource in accepted:
             if await self._is_allowed(caller, verb, subresource):
                 return
         raise errors.Forbidden(
-            f"Forbidden (user={caller.name}, verb={verb}, resource=nodes, subresource(s)=[{' '.join(wanted)}])"
+            f"Forbidden (user={caller.name}, verb={verb}, resource=nodes, subresource(s)=[{' '.join(accepted)}])"
         )
 
     async def _caller_of_token(self, authorization: str) -> Caller:
@@ -73,7 +73,7 @@ class Access:
         if scheme.lower() != "bearer" or not token.strip():
             raise errors.Unauthorized("Unauthorized")
         key = ("token", hashlib.sha256(token.encode()).digest())
-        caller: Caller | None = self._known(key)
+        caller: Caller | None = self._cache_get(key)
         if caller is None:
             review = TokenReview()
             review.spec.token = token.strip()
@@ -81,28 +81,28 @@ class Access:
             if not status.authenticated:
                 raise errors.Unauthorized("Unauthorized")
             caller = Caller(status.user.username, tuple(status.user.groups))
-            self._keep(key, caller, TOKEN_S)
+            self._cache_put(key, caller, TOKEN_S)
         return caller
 
     async def _is_allowed(self, caller: Caller, verb: str, subresource: str) -> bool:
         key = ("access", caller, verb, subresource)
-        if (known := self._known(key)) is not None:
+        if (known := self._cache_get(key)) is not None:
             return bool(known)
         review = SubjectAccessReview()
         review.spec.user = caller.name
         review.spec.groups.extend(caller.groups)
-        wanted = review.spec.resourceAttributes
-        wanted.verb, wanted.version, wanted.resource = verb, "v1", "nodes"
-        wanted.subresource, wanted.name = subresource, self._node
+        attributes = review.spec.resourceAttributes
+        attributes.verb, attributes.version, attributes.resource = verb, "v1", "nodes"
+        attributes.subresource, attributes.name = subresource, self._node
         allowed = (await self._client.create(review)).status.allowed
-        self._keep(key, allowed, ALLOWED_S if allowed else DENIED_S)
+        self._cache_put(key, allowed, ALLOWED_S if allowed else DENIED_S)
         return bool(allowed)
 
-    def _known(self, key: tuple[Any, ...]) -> Any:
-        until, answer = self._answers.get(key, (0.0, None))
-        return answer if time.monotonic() < until else None
+    def _cache_get(self, key: tuple[Any, ...]) -> Any:
+        until, value = self._answers.get(key, (0.0, None))
+        return value if time.monotonic() < until else None
 
-    def _keep(self, key: tuple[Any, ...], answer: Any, for_s: float) -> None:
+    def _cache_put(self, key: tuple[Any, ...], value: Any, ttl_s: float) -> None:
         if len(self._answers) >= ANSWERS_MAX:
             self._answers.clear()
-        self._answers[key] = (time.monotonic() + for_s, answer)
+        self._answers[key] = (time.monotonic() + ttl_s, value)

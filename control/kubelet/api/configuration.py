@@ -24,7 +24,7 @@ def configuration(args: argparse.Namespace) -> dict[str, Any]:
         },
         "authorization": {"mode": "Webhook" if args.client_ca_file is not None else "AlwaysAllow"},
         "clusterDomain": args.cluster_domain,
-        "clusterDNS": [each for each in args.cluster_dns.split(",") if each],
+        "clusterDNS": [address for address in args.cluster_dns.split(",") if address],
         "cgroupRoot": args.cgroup_root,
         "maxPods": args.max_pods,
         "podCIDR": args.pod_cidr,

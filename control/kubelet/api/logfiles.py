@@ -1,4 +1,4 @@
-"""``/logs/``: the files below /var/log, for reading. No link leads out of that directory."""
+"""``/logs/``: read access to the files under /var/log. Symbolic links cannot escape that directory."""
 
 import asyncio
 import html
@@ -41,7 +41,7 @@ def listing(names: Iterable[str]) -> str:
 
 
 async def chunks(file: BinaryIO) -> AsyncGenerator[bytes, None]:
-    """The content of a file, which is closed at its end."""
+    """The content of a file, which is closed afterwards."""
     with file:
         while data := await asyncio.to_thread(file.read, CHUNK_BYTES):
             yield data

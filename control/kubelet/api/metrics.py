@@ -1,4 +1,4 @@
-"""The kubelet's pages for Prometheus, with Kubernetes' names. Pure, but for the numbers of this process."""
+"""The kubelet's Prometheus metrics, with Kubernetes' names. Pure, except for the metrics of this process."""
 
 from collections import Counter
 from collections.abc import Iterable, Mapping
@@ -23,7 +23,7 @@ VOLUME_GAUGES = {
 
 
 def resources(summary: Mapping[str, Any]) -> str:
-    """``/metrics/resource``, which metrics-server reads: processor time and memory, from ``/stats/summary``."""
+    """``/metrics/resource``, which metrics-server reads: CPU time and memory, from ``/stats/summary``."""
     text = Text()
     _usage(text, "node", "the node", summary["node"], {})
     for pod in summary["pods"]:
@@ -33,20 +33,20 @@ def resources(summary: Mapping[str, Any]) -> str:
             inner = {"container": container["name"], **labels}
             _usage(text, "container", "the container", container, inner)
             if started := _at_ms(container["startTime"]) / 1000:
-                text.gauge("container_start_time_seconds", "When the container started, since 1970.", started, **inner)
+                text.gauge("container_start_time_seconds", "Unix time when the container started.", started, **inner)
     text.gauge("resource_scrape_error", "1 if the usage of containers could not be read.", 0)
     return text.render()
 
 
-def _usage(text: Text, what: str, words: str, stats: Mapping[str, Any], labels: Mapping[str, str]) -> None:
+def _usage(text: Text, prefix: str, subject: str, stats: Mapping[str, Any], labels: Mapping[str, str]) -> None:
     cpu, memory = stats["cpu"], stats["memory"]
-    name, meaning = f"{what}_cpu_usage_seconds_total", f"Processor time of {words}, in core-seconds."
-    text.add("counter", name, meaning, cpu["usageCoreNanoSeconds"] / 1e9, labels, _at_ms(cpu["time"]))
-    name, meaning = f"{what}_memory_working_set_bytes", f"Working set of {words}."
-    text.add("gauge", name, meaning, memory["workingSetBytes"], labels, _at_ms(memory["time"]))
+    name, help_text = f"{prefix}_cpu_usage_seconds_total", f"Cumulative CPU time of {subject}, in core-seconds."
+    text.add("counter", name, help_text, cpu["usageCoreNanoSeconds"] / 1e9, labels, _at_ms(cpu["time"]))
+    name, help_text = f"{prefix}_memory_working_set_bytes", f"Working set of {subject}."
+    text.add("gauge", name, help_text, memory["workingSetBytes"], labels, _at_ms(memory["time"]))
     if "swap" in stats:
-        name, meaning = f"{what}_swap_usage_bytes", f"Swap in use by {words}."
-        text.add("gauge", name, meaning, stats["swap"]["swapUsageBytes"], labels, _at_ms(stats["swap"]["time"]))
+        name, help_text = f"{prefix}_swap_usage_bytes", f"Swap in use by {subject}."
+        text.add("gauge", name, help_text, stats["swap"]["swapUsageBytes"], labels, _at_ms(stats["swap"]["time"]))
 
 
 def _at_ms(text: str) -> int:
@@ -58,11 +58,11 @@ def containers(
     descriptors: Iterable[cri.MetricDescriptor], pods: Iterable[cri.PodSandboxMetrics], machine: tuple[int, int]
 ) -> str:
     """``/metrics/cadvisor``: what the runtime measures, under cadvisor's names. ``machine``: cores, bytes of memory."""
-    text, known = Text(), {each.name: each for each in descriptors}
-    text.gauge("machine_cpu_cores", "Processors of this machine.", machine[0])
-    text.gauge("machine_memory_bytes", "Memory of this machine.", machine[1])
+    text, known = Text(), {descriptor.name: descriptor for descriptor in descriptors}
+    text.gauge("machine_cpu_cores", "Number of logical CPU cores.", machine[0])
+    text.gauge("machine_memory_bytes", "Amount of memory installed on the machine.", machine[1])
     for pod in pods:
-        for metric in (*pod.metrics, *(each for container in pod.container_metrics for each in container.metrics)):
+        for metric in (*pod.metrics, *(sample for container in pod.container_metrics for sample in container.metrics)):
             if (described := known.get(metric.name)) is not None:
                 labels = dict(zip(described.label_keys, metric.label_values, strict=False))
                 at_ms = metric.timestamp // 10**6 or None
@@ -77,10 +77,10 @@ def probes(workers: Iterable[PodWorker]) -> str:
     for worker in workers:
         if (pod := worker.subject.pod) is None:
             continue
-        of_pod = {"namespace": pod.metadata.namespace, "pod": pod.metadata.name, "pod_uid": pod.metadata.uid}
+        pod_labels = {"namespace": pod.metadata.namespace, "pod": pod.metadata.name, "pod_uid": pod.metadata.uid}
         for (container, kind, result), count in sorted(worker.probe_results.items()):
-            labels = {"container": container, **of_pod, "probe_type": kind, "result": result}
-            text.add("counter", "prober_probe_total", "Answers of probes.", count, labels)
+            labels = {"container": container, **pod_labels, "probe_type": kind, "result": result}
+            text.add("counter", "prober_probe_total", "Number of probes, by result.", count, labels)
     return text.render()
 
 
@@ -98,7 +98,7 @@ def own(node: str, workers: Iterable[PodWorker], volumes: Iterable[VolumeUsage] 
     claims = {(usage.namespace, usage.claim): disk_fields(usage.disk) for usage in volumes}  # pods may share a claim
     for (namespace, claim), fields in sorted(claims.items()):
         labels = {"namespace": namespace, "persistentvolumeclaim": claim}
-        for key, (name, meaning) in VOLUME_GAUGES.items():
-            text.add("gauge", f"kubelet_volume_stats_{name}", meaning, fields[key], labels)
+        for key, (name, help_text) in VOLUME_GAUGES.items():
+            text.add("gauge", f"kubelet_volume_stats_{name}", help_text, fields[key], labels)
     text.process()
     return text.render()

@@ -58,35 +58,35 @@ class NodeService(node_pb2_grpc.NodeServicer):
 
     async def Log(self, request: pb.LogRequest, context: grpc.aio.ServicerContext) -> AsyncIterator[pb.LogChunk]:
         """Stream a container's log."""
-        await self._authorise(context)
+        await self._authorize(context)
         try:
             worker = worker_of(self.kubelet, request.target.namespace, request.target.pod)
-            place = Place()
-            async with aclosing(targets.read(worker, request, place)) as chunks:
+            position = Place()
+            async with aclosing(targets.read(worker, request, position)) as chunks:
                 async for data in chunks:
-                    yield pb.LogChunk(data=data, last_time_ns=place.time_ns)
+                    yield pb.LogChunk(data=data, last_time_ns=position.time_ns)
         except CAUGHT as err:
             await _abort(context, err)
 
     @keeps_requests
     async def Exec(self, requests: Any, context: grpc.aio.ServicerContext) -> AsyncIterator[pb.StreamResponse]:
         """Run a command in a container."""
-        async with aclosing(self._join(requests, context, "Exec", _exec_request)) as messages:
+        async with aclosing(self._stream_process(requests, context, "Exec", _exec_request)) as messages:
             async for message in messages:
                 yield message
 
     @keeps_requests
     async def Attach(self, requests: Any, context: grpc.aio.ServicerContext) -> AsyncIterator[pb.StreamResponse]:
         """Attach to a container's first process."""
-        async with aclosing(self._join(requests, context, "Attach", _attach_request)) as messages:
+        async with aclosing(self._stream_process(requests, context, "Attach", _attach_request)) as messages:
             async for message in messages:
                 yield message
 
-    async def _join(
+    async def _stream_process(
         self, requests: Any, context: grpc.aio.ServicerContext, rpc: str, request_of: Callable[[Any, str], Any]
     ) -> AsyncGenerator[pb.StreamResponse, None]:
         """Relay input and output of the process that the runtime's ``rpc`` (Exec or Attach) opens."""
-        await self._authorise(context)
+        await self._authorize(context)
         try:
             first = await _first(requests)
             target = first.start.target
@@ -111,13 +111,13 @@ class NodeService(node_pb2_grpc.NodeServicer):
         self, requests: Any, context: grpc.aio.ServicerContext
     ) -> AsyncIterator[pb.PortForwardResponse]:
         """Relay one TCP connection into a pod."""
-        await self._authorise(context)
+        await self._authorize(context)
         try:
             start = (await _first(requests)).start
             sandbox = targets.sandbox(worker_of(self.kubelet, start.namespace, start.pod))
             request = cri.PortForwardRequest(pod_sandbox_id=sandbox, port=[start.port])
-            answer = await self.runtime.call("PortForward", request)
-            async with aclosing(forward_to_runtime(answer.url, start.port, requests)) as messages:
+            response = await self.runtime.call("PortForward", request)
+            async with aclosing(forward_to_runtime(response.url, start.port, requests)) as messages:
                 async for message in messages:
                     yield message
         except CAUGHT as err:
@@ -125,7 +125,7 @@ class NodeService(node_pb2_grpc.NodeServicer):
 
     async def Stats(self, request: node_pb2.StatsRequest, context: grpc.aio.ServicerContext) -> node_pb2.StatsResponse:
         """Usage of node and pods."""
-        await self._authorise(context)
+        await self._authorize(context)
         try:
             return await self.stats.read()
         except RuntimeFailed as err:
@@ -134,19 +134,19 @@ class NodeService(node_pb2_grpc.NodeServicer):
 
     async def Spans(self, request: node_pb2.SpansRequest, context: grpc.aio.ServicerContext) -> node_pb2.SpansResponse:
         """The last calls to the runtime for one pod."""
-        await self._authorise(context)
+        await self._authorize(context)
         return node_pb2.SpansResponse(spans=self.runtime.spans.of(request.uid))
 
     async def Sockets(self, request: pb.ContainerRef, context: grpc.aio.ServicerContext) -> node_pb2.SocketsResponse:
         """The sockets that listen in a container's network."""
         from control.kubelet.api import traffic
 
-        await self._authorise(context)
+        await self._authorize(context)
         try:
             container = targets.running(worker_of(self.kubelet, request.namespace, request.pod), request.container)
             pid = await traffic.process_of(self.runtime, container.id)
             return node_pb2.SocketsResponse(sockets=await asyncio.to_thread(traffic.sockets, pid))
-        except OSError as err:  # the runtime gives no pid, or one of another namespace
+        except OSError as err:  # the runtime reports no pid, or one from another namespace
             await context.abort(grpc.StatusCode.UNIMPLEMENTED, f"the container's process is not visible: {err}")
             raise
         except CAUGHT as err:
@@ -156,10 +156,10 @@ class NodeService(node_pb2_grpc.NodeServicer):
     async def Callers(
         self, request: node_pb2.CallersRequest, context: grpc.aio.ServicerContext
     ) -> node_pb2.CallersResponse:
-        """The clients that have connected to some addresses lately."""
+        """The clients that have recently connected to the given addresses."""
         from control.kubelet.api import traffic
 
-        await self._authorise(context)
+        await self._authorize(context)
         try:
             return node_pb2.CallersResponse(callers=await asyncio.to_thread(traffic.callers, request))
         except OSError as err:
@@ -170,7 +170,7 @@ class NodeService(node_pb2_grpc.NodeServicer):
         self, request: node_pb2.ImageRequest, context: grpc.aio.ServicerContext
     ) -> AsyncIterator[node_pb2.ImageChunk]:
         """Stream an archive with an image of this node, for another node."""
-        await self._authorise(context, MASTERS, NODES)
+        await self._authorize(context, MASTERS, NODES)
         try:
             async for data in give(self.runtime, request.reference):
                 yield node_pb2.ImageChunk(data=data)
@@ -178,19 +178,19 @@ class NodeService(node_pb2_grpc.NodeServicer):
             await _abort(context, err)
 
     async def Moved(self, request: node_pb2.MovedRequest, context: grpc.aio.ServicerContext) -> node_pb2.MovedResponse:
-        """Note the new address of an API server."""
-        await self._authorise(context)
+        """Record the new address of an API server."""
+        await self._authorize(context)
         if self.servers is not None and self.servers.exists():
             apiservers.move(self.servers, request.before, request.now)
         return node_pb2.MovedResponse()
 
-    async def _authorise(self, context: grpc.aio.ServicerContext, *groups: str) -> None:
+    async def _authorize(self, context: grpc.aio.ServicerContext, *groups: str) -> None:
         """Abort the call unless the client is in one of ``groups``, by default that of the apiserver."""
-        if self.secure and not {*(groups or (MASTERS,))}.intersection(_organisations(context)):
-            await context.abort(grpc.StatusCode.PERMISSION_DENIED, "the node API answers only to the apiserver")
+        if self.secure and not {*(groups or (MASTERS,))}.intersection(_organizations(context)):
+            await context.abort(grpc.StatusCode.PERMISSION_DENIED, "only the apiserver may call the node API")
 
 
-def _organisations(context: grpc.aio.ServicerContext) -> list[str]:
+def _organizations(context: grpc.aio.ServicerContext) -> list[str]:
     # Imported here to save memory: the library is large, and an idle node gets no calls.
     from cryptography import x509
     from cryptography.x509.oid import NameOID

@@ -1,6 +1,6 @@
 """The kubelet's HTTP API: its paths, their options and their errors.
 
-Source: Kubernetes' kubelet, whose answers have these codes and are plain text, too.
+Source: Kubernetes' kubelet, whose error responses are also plain text and have these status codes.
 """
 
 import logging
@@ -41,19 +41,19 @@ CODES: dict[type[Exception], int] = {
     RuntimeFailed: 500,
     OSError: 500,
 }
-"""The HTTP status of each exception; the first class that fits counts."""
+"""The HTTP status of each exception; the first matching class applies."""
 
 Handler = Callable[[web.BaseRequest, list[str]], Awaitable[web.StreamResponse]]
 
 
 def http_server(kubelet: Kubelet, access: Access | None, configuration: Mapping[str, Any]) -> web.Server:
-    """Make the server. Without ``access`` everybody may do everything. ``configuration`` is for ``/configz``."""
+    """Create the server. Without ``access``, every request is allowed. ``configuration`` is for ``/configz``."""
     api = NodeApi(kubelet, access, configuration)
-    return web.Server(api.answer, handler_cancellation=True, access_log=None)
+    return web.Server(api.handle, handler_cancellation=True, access_log=None)
 
 
 class NodeApi:
-    """Answers requests."""
+    """The request handlers."""
 
     def __init__(self, kubelet: Kubelet, access: Access | None, configuration: Mapping[str, Any]) -> None:
         self._kubelet, self._access, self._configuration = kubelet, access, configuration
@@ -74,7 +74,7 @@ class NodeApi:
             "stats": (("GET",), self._stats),
         }
 
-    async def answer(self, request: web.BaseRequest) -> web.StreamResponse:
+    async def handle(self, request: web.BaseRequest) -> web.StreamResponse:
         """See aiohttp's Server."""
         try:
             await self._admit(request)
@@ -103,16 +103,16 @@ class NodeApi:
 
     async def _container_logs(self, request: web.BaseRequest, rest: list[str]) -> web.StreamResponse:
         namespace, pod, container = _names(rest, 3)
-        wanted = log_request(request.query, stream.ContainerRef(namespace=namespace, pod=pod, container=container))
+        options = log_request(request.query, stream.ContainerRef(namespace=namespace, pod=pod, container=container))
         worker = self._worker(namespace, pod, container)
         try:
-            instance = targets.instance(worker, container, wanted.previous)
+            instance = targets.instance(worker, container, options.previous)
         except NotHere as err:  # Kubernetes calls a missing previous instance a bad request
             raise NotNow(str(err)) from err
         Path(instance.log_path).stat()
         response = web.StreamResponse(headers={"Content-Type": "text/plain"})
-        await response.prepare(request)  # at once: a followed log may be silent for long
-        async with aclosing(targets.read(worker, wanted)) as chunks:
+        await response.prepare(request)  # immediately: a followed log may be silent for a long time
+        async with aclosing(targets.read(worker, options)) as chunks:
             async for data in chunks:
                 await response.write(data)
         return response
@@ -122,12 +122,12 @@ class NodeApi:
         command = request.query.getall("command", [])
         if not command:
             raise ValueError("you must specify at least one command")
-        wanted = cri.ExecRequest(container_id=container, cmd=command, **_channels(request.query))
-        return await self._open(request, "Exec", wanted)
+        cri_request = cri.ExecRequest(container_id=container, cmd=command, **_channels(request.query))
+        return await self._open(request, "Exec", cri_request)
 
     async def _attach(self, request: web.BaseRequest, rest: list[str]) -> web.StreamResponse:
-        wanted = cri.AttachRequest(container_id=self._running(rest), **_channels(request.query))
-        return await self._open(request, "Attach", wanted)
+        cri_request = cri.AttachRequest(container_id=self._running(rest), **_channels(request.query))
+        return await self._open(request, "Attach", cri_request)
 
     async def _port_forward(self, request: web.BaseRequest, rest: list[str]) -> web.StreamResponse:
         namespace, pod = _names(rest[:2], 2)
@@ -135,22 +135,22 @@ class NodeApi:
         texts = [text for value in request.query.getall("port", []) for text in value.split(",")]
         if not all(text.isdecimal() and 0 < int(text) < 65536 for text in texts):
             raise ValueError(f'query parameter "port" is not a port: {",".join(texts)}')
-        wanted = cri.PortForwardRequest(pod_sandbox_id=sandbox, port=[int(text) for text in texts])
-        return await self._open(request, "PortForward", wanted)
+        cri_request = cri.PortForwardRequest(pod_sandbox_id=sandbox, port=[int(text) for text in texts])
+        return await self._open(request, "PortForward", cri_request)
 
-    async def _open(self, request: web.BaseRequest, rpc: str, wanted: Any) -> web.StreamResponse:
+    async def _open(self, request: web.BaseRequest, rpc: str, cri_request: Any) -> web.StreamResponse:
         """Connect the client with the stream that the runtime offers for it."""
         if not wants_upgrade(request):
             raise ValueError("this is a stream: Upgrade request required")
-        answer = await self._runtime.call(rpc, wanted)
-        return await tunnel(request, answer.url)
+        response = await self._runtime.call(rpc, cri_request)
+        return await tunnel(request, response.url)
 
     async def _run(self, request: web.BaseRequest, rest: list[str]) -> web.StreamResponse:
-        wanted = cri.ExecSyncRequest(container_id=self._running(rest), cmd=request.query.get("cmd", "").split(" "))
-        answer = await self._runtime.call("ExecSync", wanted, None)
-        output = answer.stdout + answer.stderr
-        if answer.exit_code:
-            return web.Response(status=500, body=output or f"exit code {answer.exit_code}\n".encode())
+        cri_request = cri.ExecSyncRequest(container_id=self._running(rest), cmd=request.query.get("cmd", "").split(" "))
+        response = await self._runtime.call("ExecSync", cri_request, None)
+        output = response.stdout + response.stderr
+        if response.exit_code:
+            return web.Response(status=500, body=output or f"exit code {response.exit_code}\n".encode())
         return web.Response(body=output, content_type="text/plain")
 
     def _worker(self, namespace: str, pod: str, container: str = "") -> PodWorker:
@@ -165,25 +165,27 @@ class NodeApi:
         namespace, pod, *uid, container = _names(rest, len(rest) if len(rest) in (3, 4) else 3)
         worker = self._worker(namespace, pod, container)
         if uid and uid[0] != worker.uid:
-            raise NotHere(f'pod "{pod}" has another uid than {uid[0]}')
+            raise NotHere(f'pod "{pod}" does not have uid {uid[0]}')
         return targets.running(worker, container).id
 
     # -- the node ------------------------------------------------------------------------------------------------
 
     async def _pods(self, request: web.BaseRequest, rest: list[str]) -> web.StreamResponse:
         pods = [worker.subject.pod for worker in self._kubelet.workers.values()]
-        return _listed([pod for pod in pods if pod is not None])
+        return _pod_list_response([pod for pod in pods if pod is not None])
 
     async def _running_pods(self, request: web.BaseRequest, rest: list[str]) -> web.StreamResponse:
         pods = []
         for worker in self._kubelet.workers.values():
             runtime = worker.subject.runtime
-            live = [each for each in runtime.containers if each.running] if runtime is not None else []
+            live = [container for container in runtime.containers if container.running] if runtime is not None else []
             if runtime is not None and live:
                 pod = core.Pod(metadata={"name": runtime.name, "namespace": runtime.namespace, "uid": worker.uid})
-                pod.spec.containers.extend(core.Container(name=each.name, image=each.image) for each in live)
+                pod.spec.containers.extend(
+                    core.Container(name=container.name, image=container.image) for container in live
+                )
                 pods.append(pod)
-        return _listed(pods)
+        return _pod_list_response(pods)
 
     async def _stats(self, request: web.BaseRequest, rest: list[str]) -> web.StreamResponse:
         if rest != ["summary"]:
@@ -226,17 +228,17 @@ class NodeApi:
             return web.Response(text=opened, content_type="text/html")
         headers = {"Content-Type": "text/plain; charset=utf-8", "X-Content-Type-Options": "nosniff"}
         response = web.StreamResponse(headers=headers)
-        response.content_length = left = os.fstat(opened.fileno()).st_size
+        response.content_length = remaining = os.fstat(opened.fileno()).st_size
         await response.prepare(request)
         async with aclosing(logfiles.chunks(opened)) as chunks:
             async for data in chunks:
-                await response.write(data[:left])  # the file may grow meanwhile
-                left -= min(left, len(data))
+                await response.write(data[:remaining])  # the file may grow meanwhile
+                remaining -= min(remaining, len(data))
         return response
 
 
 def log_request(query: Mapping[str, str], target: stream.ContainerRef) -> stream.LogRequest:
-    """The part of a log that the query of ``/containerLogs`` asks for (PodLogOptions). Pure. Raises ValueError."""
+    """The part of a log that the query of ``/containerLogs`` requests (PodLogOptions). Pure. Raises ValueError."""
 
     def number(name: str) -> int:
         text = query.get(name) or "0"
@@ -247,7 +249,7 @@ def log_request(query: Mapping[str, str], target: stream.ContainerRef) -> stream
     def flag(name: str) -> bool:
         return query.get(name, "") in ("true", "1")
 
-    wanted = stream.LogRequest(
+    options = stream.LogRequest(
         target=target,
         follow=flag("follow"),
         previous=flag("previous"),
@@ -256,14 +258,14 @@ def log_request(query: Mapping[str, str], target: stream.ContainerRef) -> stream
         limit_bytes=number("limitBytes"),
         stream=query.get("stream", ""),
     )
-    if wanted.stream not in ("", *STREAMS):
-        raise ValueError(f"stream must be one of {', '.join(STREAMS)}, not {wanted.stream!r}")
+    if options.stream not in ("", *STREAMS):
+        raise ValueError(f"stream must be one of {', '.join(STREAMS)}, not {options.stream!r}")
     if query.get("tailLines"):
-        wanted.tail_lines = number("tailLines")
+        options.tail_lines = number("tailLines")
     if query.get("sinceTime"):
         seconds, nanos = parse_rfc3339(query["sinceTime"])
-        wanted.since_time_ns = seconds * 10**9 + nanos
-    return wanted
+        options.since_time_ns = seconds * 10**9 + nanos
+    return options
 
 
 def _names(rest: list[str], count: int) -> list[str]:
@@ -276,14 +278,14 @@ def _names(rest: list[str], count: int) -> list[str]:
 def _channels(query: Mapping[str, str]) -> dict[str, bool]:
     """The streams to open, from the query. Raises ValueError if there are none."""
     names = {"stdin": "input", "stdout": "output", "stderr": "error", "tty": "tty"}
-    wanted = {ours: query.get(name, "") in ("1", "true") for ours, name in names.items()}
-    wanted["stderr"] = wanted["stderr"] and not wanted["tty"]  # a terminal has one output
-    if not any(wanted[name] for name in ("stdin", "stdout", "stderr")):
+    channels = {channel: query.get(name, "") in ("1", "true") for channel, name in names.items()}
+    channels["stderr"] = channels["stderr"] and not channels["tty"]  # a terminal has one output
+    if not any(channels[name] for name in ("stdin", "stdout", "stderr")):
         raise ValueError("you must specify at least 1 of stdin, stdout, stderr")
-    return wanted
+    return channels
 
 
-def _listed(pods: list[core.Pod]) -> web.Response:
+def _pod_list_response(pods: list[core.Pod]) -> web.Response:
     items = [to_json(pod) for pod in pods]
     return web.json_response({"kind": "PodList", "apiVersion": "v1", "metadata": {}, "items": items})
 

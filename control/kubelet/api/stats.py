@@ -35,13 +35,13 @@ class Stats:
         self._node_before: CpuTimes | None = read_cpu()
 
     async def read(self) -> pb.StatsResponse:
-        """Usage now; rates are over the time since the last call, or the runtime's own where it gives them."""
-        answer = await self._runtime.call("ListContainerStats", cri.ListContainerStatsRequest())
+        """The current usage. Rates are the runtime's own if it reports them, or else since the last call."""
+        listing = await self._runtime.call("ListContainerStats", cri.ListContainerStatsRequest())
         response = pb.StatsResponse(node=self._node())
         pods: dict[str, pb.PodStats] = {}
         seen: dict[str, Sample] = {}
         for stats in sorted(
-            answer.stats, key=lambda s: (s.attributes.labels.get(POD_NAME, ""), s.attributes.metadata.name)
+            listing.stats, key=lambda s: (s.attributes.labels.get(POD_NAME, ""), s.attributes.metadata.name)
         ):
             labels = stats.attributes.labels
             if POD_UID in labels:
@@ -58,9 +58,9 @@ class Stats:
     def _usage(self, stats: cri.ContainerStats, seen: dict[str, Sample]) -> pb.Usage:
         sample = Sample(stats.cpu.usage_core_nano_seconds.value, stats.cpu.timestamp)
         seen[stats.attributes.id] = sample
-        own = stats.cpu.usage_nano_cores.value if stats.cpu.HasField("usage_nano_cores") else 0
+        reported = stats.cpu.usage_nano_cores.value if stats.cpu.HasField("usage_nano_cores") else 0
         return pb.Usage(
-            cpu_nano_cores=own or rate_nano_cores(self._before.get(stats.attributes.id), sample),
+            cpu_nano_cores=reported or rate_nano_cores(self._before.get(stats.attributes.id), sample),
             memory_working_set_bytes=stats.memory.working_set_bytes.value,
             timestamp_ns=stats.cpu.timestamp,
         )

@@ -1,6 +1,6 @@
-"""The node's and its pods' usage as ``/stats/summary`` has it. ``build`` is pure.
+"""The Summary API, ``/stats/summary``: the resource usage of the node and its pods. ``build`` is pure.
 
-Source: Kubernetes' package k8s.io/kubelet/pkg/apis/stats/v1alpha1, whose names the fields have.
+Source: Kubernetes' package k8s.io/kubelet/pkg/apis/stats/v1alpha1, which defines the field names.
 """
 
 import os
@@ -26,7 +26,7 @@ SECOND_NS = 10**9
 
 @dataclass(frozen=True)
 class Machine:
-    """The usage of the whole machine."""
+    """The resource usage of the host."""
 
     name: str
     started_s: float
@@ -42,18 +42,18 @@ class Machine:
 
 @dataclass(frozen=True)
 class Measured:
-    """All that a summary is made of."""
+    """The measurements from which a summary is built."""
 
     machine: Machine
     containers: Iterable[cri.ContainerStats]
     pods: Iterable[cri.PodSandboxStats] = ()
     started: Mapping[str, float] = field(default_factory=dict)
-    """When pods (by uid) and containers (by id) started, in seconds since 1970."""
+    """When pods (by uid) and containers (by id) started, as Unix time."""
     volumes: Iterable[VolumeUsage] = ()
 
 
 class Summaries:
-    """Measures. The rate of processor time is that since the last summary, where the runtime tells none."""
+    """Collects summaries. If the runtime reports no CPU usage rate, it is computed since the last summary."""
 
     def __init__(self, kubelet: Kubelet) -> None:
         self._kubelet = kubelet
@@ -71,9 +71,9 @@ class Summaries:
         volumes = await self.volumes.read(self._kubelet.workers.values())
         measured = Measured(self._machine(), containers, pods, self._started(), volumes)
         samples = samples_of(measured)
-        built = build(measured, {key: rate_nano_cores(self._before.get(key), now) for key, now in samples.items()})
+        summary = build(measured, {key: rate_nano_cores(self._before.get(key), now) for key, now in samples.items()})
         self._before = samples
-        return built
+        return summary
 
     def _machine(self) -> Machine:
         cpu, root = read_cpu(), self._kubelet.services.volumes.root
@@ -89,21 +89,21 @@ class Summaries:
             if worker.subject.pod is not None:
                 started[uid] = float(worker.subject.pod.status.startTime.seconds)
             if worker.subject.runtime is not None:
-                started |= {each.id: each.started_s for each in worker.subject.runtime.containers}
+                started |= {container.id: container.started_s for container in worker.subject.runtime.containers}
         return started
 
 
 def samples_of(measured: Measured) -> dict[str, Sample]:
-    """The processor time of the node and of each container, by id."""
-    stats = {each.attributes.id: each.cpu for each in measured.containers}
+    """The CPU time of the node and of each container, by id."""
+    stats = {container.attributes.id: container.cpu for container in measured.containers}
     samples = {key: Sample(cpu.usage_core_nano_seconds.value, cpu.timestamp) for key, cpu in stats.items()}
     return {**samples, NODE: Sample(measured.machine.cpu_ns, measured.machine.at_ns)}
 
 
 def build(measured: Measured, rates: Mapping[str, int]) -> Fields:
-    """The summary. ``rates``: processor use of the node and containers, in billionths of a core."""
+    """The summary. ``rates``: the CPU usage of the node and containers, in nanocores."""
     pods: dict[str, Fields] = {}
-    for stats in sorted(measured.containers, key=lambda each: each.attributes.metadata.name):
+    for stats in sorted(measured.containers, key=lambda container: container.attributes.metadata.name):
         labels = stats.attributes.labels
         if POD_UID in labels:
             pod = pods.setdefault(labels[POD_UID], _pod(labels, measured.started))
@@ -143,13 +143,13 @@ def _node(machine: Machine, rates: Mapping[str, int]) -> Fields:
     if machine.disk is not None:
         node["fs"] = {"time": at, **disk_fields(machine.disk)}
     if machine.devices:
-        interfaces = [_device(*each) for each in machine.devices]
+        interfaces = [_device(*device) for device in machine.devices]
         node["network"] = {"time": at, **interfaces[0], "interfaces": interfaces}
     return node
 
 
 def disk_fields(disk: os.statvfs_result) -> Fields:
-    """The usage of a file system. A full one has all fields, too: alerts wait for the 0."""
+    """The usage of a file system. Fields that are 0 are included, because alerts depend on them."""
     return {
         "availableBytes": disk.f_bavail * disk.f_frsize,
         "capacityBytes": disk.f_blocks * disk.f_frsize,
@@ -173,7 +173,7 @@ def _pod(labels: Mapping[str, str], started: Mapping[str, float]) -> Fields:
 def _container(stats: cri.ContainerStats, rates: Mapping[str, int], started: Mapping[str, float]) -> Fields:
     key, memory, layer = stats.attributes.id, stats.memory, stats.writable_layer
     rate = stats.cpu.usage_nano_cores.value if stats.cpu.HasField("usage_nano_cores") else 0
-    built: Fields = {
+    fields: Fields = {
         "name": stats.attributes.labels.get(CONTAINER_NAME, stats.attributes.metadata.name),
         "startTime": _time(int(started.get(key, 0) * SECOND_NS)),
         "cpu": {
@@ -191,33 +191,36 @@ def _container(stats: cri.ContainerStats, rates: Mapping[str, int], started: Map
         },
     }
     if memory.HasField("available_bytes"):
-        built["memory"]["availableBytes"] = memory.available_bytes.value
+        fields["memory"]["availableBytes"] = memory.available_bytes.value
     if layer.timestamp:
         used = {"usedBytes": layer.used_bytes.value, "inodesUsed": layer.inodes_used.value}
-        built["rootfs"] = {"time": _time(layer.timestamp), **used}
+        fields["rootfs"] = {"time": _time(layer.timestamp), **used}
     if stats.HasField("swap"):
-        built["swap"] = {"time": _time(stats.swap.timestamp), "swapUsageBytes": stats.swap.swap_usage_bytes.value}
-    return built
+        fields["swap"] = {"time": _time(stats.swap.timestamp), "swapUsageBytes": stats.swap.swap_usage_bytes.value}
+    return fields
 
 
 def _sum(containers: list[Fields], part: str) -> Fields:
     """The usage of a pod: the sum over its containers."""
     parts = [container[part] for container in containers]
     names = [name for name in parts[0] if name not in ("time", "availableBytes")]
-    return {"time": max(each["time"] for each in parts), **{name: sum(each[name] for each in parts) for name in names}}
+    return {
+        "time": max(usage["time"] for usage in parts),
+        **{name: sum(usage[name] for usage in parts) for name in names},
+    }
 
 
 def _sandbox(stats: cri.PodSandboxStats) -> Fields:
     """The runtime's statistics of a pod as a whole."""
-    built: Fields = {"process_stats": {"process_count": stats.linux.process.process_count.value}}
+    fields: Fields = {"process_stats": {"process_count": stats.linux.process.process_count.value}}
     network = stats.linux.network
     if network.HasField("default_interface"):
         interfaces = [
-            _device(each.name, each.rx_bytes.value, each.rx_errors.value, each.tx_bytes.value, each.tx_errors.value)
-            for each in (network.default_interface, *network.interfaces)
+            _device(nic.name, nic.rx_bytes.value, nic.rx_errors.value, nic.tx_bytes.value, nic.tx_errors.value)
+            for nic in (network.default_interface, *network.interfaces)
         ]
-        built["network"] = {"time": _time(network.timestamp), **interfaces[0], "interfaces": interfaces}
-    return built
+        fields["network"] = {"time": _time(network.timestamp), **interfaces[0], "interfaces": interfaces}
+    return fields
 
 
 def _time(at_ns: int) -> str:

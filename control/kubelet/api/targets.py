@@ -23,7 +23,7 @@ class NotNow(Exception):
 
 
 def worker_of(kubelet: Kubelet, namespace: str, name: str) -> PodWorker:
-    """The worker of a pod. Raises NotHere."""
+    """The worker of a pod. Raises TargetNotFound."""
     worker = kubelet.find(namespace, name)
     if worker is None:
         raise NotHere(f'pod "{name}" in namespace "{namespace}" is not on this node')
@@ -57,8 +57,8 @@ def sandbox(worker: PodWorker) -> str:
     return current.id
 
 
-async def read(worker: PodWorker, request: pb.LogRequest, place: Place | None = None) -> AsyncGenerator[bytes, None]:
-    """The part of a container's log that ``request`` asks for. ``place`` tells how far it has come.
+async def read(worker: PodWorker, request: pb.LogRequest, position: Place | None = None) -> AsyncGenerator[bytes, None]:
+    """The part of a container's log that ``request`` selects. ``position`` tracks how far it has been read.
 
     Raises NotHere, NotNow, FileNotFoundError.
     """
@@ -67,9 +67,9 @@ async def read(worker: PodWorker, request: pb.LogRequest, place: Place | None = 
         container = instance(worker, name, request.previous)
         log, container_id = Path(container.log_path), container.id
     except (NotHere, NotNow):
-        if (left := _log_left(worker, name, request.previous)) is None:
+        if (leftover := _leftover_log(worker, name, request.previous)) is None:
             raise
-        log, container_id = left, ""
+        log, container_id = leftover, ""
     query = Query(
         follow=request.follow and not request.previous,
         timestamps=request.timestamps,
@@ -78,13 +78,13 @@ async def read(worker: PodWorker, request: pb.LogRequest, place: Place | None = 
         limit_bytes=request.limit_bytes,
         stream=request.stream.lower() if request.stream != "All" else "",
     )
-    async with aclosing(read_log(log, query, lambda: _alive(worker, container_id), place)) as chunks:
+    async with aclosing(read_log(log, query, lambda: _alive(worker, container_id), position)) as chunks:
         async for data in chunks:
             yield data
 
 
-def _log_left(worker: PodWorker, name: str, previous: bool) -> Path | None:
-    """The log of an ended container that only the pod's status still knows, as after ``ctl down`` and ``up``.
+def _leftover_log(worker: PodWorker, name: str, previous: bool) -> Path | None:
+    """The log of an exited container that only the pod's status still lists, as after ``ctl down`` and ``up``.
 
     Raises NotHere if the log is gone, too.
     """
@@ -99,7 +99,7 @@ def _log_left(worker: PodWorker, name: str, previous: bool) -> Path | None:
         if status.name == name and status.state.HasField("terminated") and status.restartCount >= previous:
             log = Path(log_directory(pod, worker.services.node), name, f"{status.restartCount - previous}.log")
             if not log.exists():
-                raise NotHere(f'container "{name}" in pod "{worker.subject.name}" has ended, and its log was removed')
+                raise NotHere(f'container "{name}" in pod "{worker.subject.name}" has exited, and its log was removed')
             return log
     return None
 

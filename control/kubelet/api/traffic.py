@@ -1,6 +1,6 @@
-"""The kernel's facts about the traffic of pods: the sockets that listen, and who has called a service.
+"""Network diagnostics from the kernel: the listening sockets of a pod, and the clients of a service.
 
-Both are read only when somebody asks ``ctl why``.
+Both are read only on request, for ``ctl why``.
 """
 
 import json
@@ -18,14 +18,16 @@ from protos.cri import runtime_pb2 as cri
 from protos.knarr import node_pb2 as pb
 
 WAITING = {"TCP": "0A", "UDP": "07"}
-"""The state of a socket that waits for clients, as /proc/net writes it."""
+"""The state of a listening socket, as it appears in /proc/net."""
 CALLERS_MAX = 50
 
 
 async def process_of(runtime: Runtime, container_id: str) -> int:
-    """The pid of a container, which our runtime and containerd give as further information; 0 if it is not given."""
-    answer = await runtime.call("ContainerStatus", cri.ContainerStatusRequest(container_id=container_id, verbose=True))
-    return int(json.loads(answer.info.get("info", "{}")).get("pid", 0))
+    """The pid of a container, which knarr's runtime and containerd report in the verbose status; otherwise 0."""
+    response = await runtime.call(
+        "ContainerStatus", cri.ContainerStatusRequest(container_id=container_id, verbose=True)
+    )
+    return int(json.loads(response.info.get("info", "{}")).get("pid", 0))
 
 
 def sockets(pid: int) -> list[pb.Socket]:
@@ -40,7 +42,7 @@ def sockets(pid: int) -> list[pb.Socket]:
 
 
 def parse_sockets(protocol: str, lines: Iterable[str]) -> Iterator[pb.Socket]:
-    """The listening sockets in a table of /proc/net. An address is written as words in the machine's order. Pure."""
+    """The listening sockets in a table of /proc/net. An address consists of words in host byte order. Pure."""
     for line in lines:
         _, local, _, state, *_ = line.split()
         if state == WAITING[protocol]:
@@ -53,12 +55,14 @@ def parse_sockets(protocol: str, lines: Iterable[str]) -> Iterator[pb.Socket]:
 
 
 def callers(request: pb.CallersRequest) -> list[pb.Caller]:
-    """The most frequent clients of a service. The kernel remembers a connection for two minutes after its end.
+    """The most frequent clients of a service. The kernel tracks a connection for two minutes after it is closed.
 
     Raises OSError.
     """
-    addresses = {int(IPv4Address(each)) for each in request.addresses if ":" not in each}
+    addresses = {int(IPv4Address(address)) for address in request.addresses if ":" not in address}
     with Netlink(NETLINK_NETFILTER) as kernel:
-        counts = Counter(each.client for each in conntrack.connections(kernel) if each.asked in addresses)
-    most = counts.most_common(CALLERS_MAX)
-    return [pb.Caller(address=str(IPv4Address(client)), connections=number) for client, number in most]
+        counts = Counter(
+            connection.client for connection in conntrack.connections(kernel) if connection.asked in addresses
+        )
+    top = counts.most_common(CALLERS_MAX)
+    return [pb.Caller(address=str(IPv4Address(client)), connections=number) for client, number in top]

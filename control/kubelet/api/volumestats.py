@@ -1,4 +1,4 @@
-"""How full the volumes of pods' claims are, for ``/stats/summary`` and ``/metrics``."""
+"""The usage of the persistent volumes of pods, for ``/stats/summary`` and ``/metrics``."""
 
 import asyncio
 import os
@@ -12,7 +12,7 @@ from control.api import claims
 from control.kubelet.worker import PodWorker
 
 WAIT_S = 2.0
-"""How long a file system may take to answer, seconds. NFS does not answer at all while its server is down."""
+"""How long a file system may take to respond, seconds. NFS does not respond at all while its server is down."""
 
 
 @dataclass(frozen=True)
@@ -27,11 +27,11 @@ class VolumeUsage:
 
 
 class VolumeStats:
-    """Measures each volume in a thread of its own, and leaves out those that do not answer."""
+    """Measures each volume in its own thread, and omits those that do not respond."""
 
     def __init__(self) -> None:
-        self._silent: dict[str, threading.Thread] = {}
-        """The threads that still wait for a file system, by path. Such a path gets no further one."""
+        self._blocked: dict[str, threading.Thread] = {}
+        """The threads that are still waiting for a file system, by path. No second thread is started for a path."""
 
     async def read(self, workers: Iterable[PodWorker]) -> list[VolumeUsage]:
         """The usage of the claims of all active pods."""
@@ -46,14 +46,14 @@ class VolumeStats:
             with suppress(OSError):
                 disks[path] = os.statvfs(path)
 
-        silent = {path: thread for path, thread in self._silent.items() if thread.is_alive()}
-        threads = {path: threading.Thread(target=measure, args=(path,), daemon=True) for path in paths - silent.keys()}
+        blocked = {path: thread for path, thread in self._blocked.items() if thread.is_alive()}
+        threads = {path: threading.Thread(target=measure, args=(path,), daemon=True) for path in paths - blocked.keys()}
         for thread in threads.values():
             thread.start()
         deadline = time.monotonic() + WAIT_S
         for thread in threads.values():
             thread.join(max(deadline - time.monotonic(), 0))
-        self._silent = silent | {path: thread for path, thread in threads.items() if thread.is_alive()}
+        self._blocked = blocked | {path: thread for path, thread in threads.items() if thread.is_alive()}
         return dict(disks)
 
 

@@ -1,7 +1,7 @@
 """Pulls images according to imagePullPolicy: one pull at a time per image, with back-off after failures.
 
 The back-off is 10 s doubling to 5 min, as for containers. It is per pod and image: another pod may have the right pull
-secret. It is only in memory, so a restarted kubelet tries again at once.
+secret. It is only in memory, so a restarted kubelet retries immediately.
 """
 
 import asyncio
@@ -84,34 +84,35 @@ class Images:
         self._pulls: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
 
     async def ensure(
-        self, spec: core.Container, auths: Iterable[cri.AuthConfig], tell: Tell, backoffs: Backoffs
+        self, spec: core.Container, auths: Iterable[cri.AuthConfig], record_event: Tell, backoffs: Backoffs
     ) -> Image:
-        """The image of ``spec``, pulled if its policy says so. Raises ImageProblem; RuntimeFailed if the runtime is
-        down.
+        """The image of ``spec``, pulled as its policy requires.
+
+        Raises ImagePullError, or RuntimeCallError if the runtime is down.
         """
         policy, name, auths = pull_policy(spec), spec.image, list(auths)
         if policy != "Always":
             image = await self._find(name, auths)
             if image is not None:
-                tell("Normal", "Pulled", f'Container image "{name}" already present on machine')
+                record_event("Normal", "Pulled", f'Container image "{name}" already present on machine')
                 return image
         if policy == "Never":
             message = f'Container image "{name}" is not present with pull policy of Never'
-            tell("Warning", "ErrImageNeverPull", message)
+            record_event("Warning", "ErrImageNeverPull", message)
             raise ImageProblem("ErrImageNeverPull", message, self._now() + BACKOFF_INITIAL_S)
-        asked = self._now()
+        requested_at = self._now()
         async with self._pulls.setdefault(name, asyncio.Lock()):
-            return await self._pull(name, policy, auths, tell, asked, backoffs)
+            return await self._pull(name, policy, auths, record_event, requested_at, backoffs)
 
     async def prefetch(
-        self, spec: core.Container, auths: Iterable[cri.AuthConfig], tell: Tell, backoffs: Backoffs
+        self, spec: core.Container, auths: Iterable[cri.AuthConfig], record_event: Tell, backoffs: Backoffs
     ) -> None:
         """Pull a missing image before its container needs it, if the policy is IfNotPresent. Raises like ``ensure``."""
         auths = list(auths)
         if pull_policy(spec) == "IfNotPresent" and await self._find(spec.image, auths) is None:
-            asked = self._now()
+            requested_at = self._now()
             async with self._pulls.setdefault(spec.image, asyncio.Lock()):
-                await self._pull(spec.image, "IfNotPresent", auths, tell, asked, backoffs)
+                await self._pull(spec.image, "IfNotPresent", auths, record_event, requested_at, backoffs)
 
     async def _status(self, name: str) -> cri.Image | None:
         response = await self._runtime.call("ImageStatus", cri.ImageStatusRequest(image=cri.ImageSpec(image=name)))
@@ -125,39 +126,45 @@ class Images:
         return _image(image)
 
     async def _pull(
-        self, name: str, policy: str, auths: list[cri.AuthConfig], tell: Tell, asked: float, backoffs: Backoffs
+        self,
+        name: str,
+        policy: str,
+        auths: list[cri.AuthConfig],
+        record_event: Tell,
+        requested_at: float,
+        backoffs: Backoffs,
     ) -> Image:
-        """Pull an image whose lock the caller holds; ``asked`` is when the caller began to wait for the lock.
+        """Pull an image whose lock the caller holds; ``requested_at`` is when the caller began to wait for the lock.
 
         With IfNotPresent another container may have pulled the image in the meantime.
         """
         if policy == "IfNotPresent" and (present := await self._find(name, auths)) is not None:
-            tell("Normal", "Pulled", f'Container image "{name}" already present on machine')
+            record_event("Normal", "Pulled", f'Container image "{name}" already present on machine')
             return present
         node = await self._fetch(name) if self._fetch is not None and policy == "IfNotPresent" else ""
         if node and (present := await self._find(name, auths)) is not None:
-            tell("Normal", "Pulled", f'Container image "{name}" copied from node {node}')
+            record_event("Normal", "Pulled", f'Container image "{name}" copied from node {node}')
             return present
-        held = backoffs.get(name)
-        if held is not None and 0 < held.until - self._now() <= held.delay_s:
-            raise ImageProblem("ErrImagePull", held.message, held.until)
-        began = self._now()
-        tell("Normal", "Pulling", f'Pulling image "{name}"')
+        backoff = backoffs.get(name)
+        if backoff is not None and 0 < backoff.until - self._now() <= backoff.delay_s:
+            raise ImageProblem("ErrImagePull", backoff.message, backoff.until)
+        started = self._now()
+        record_event("Normal", "Pulling", f'Pulling image "{name}"')
         try:
             present = await self._pull_and_record(name, auths)
         except RuntimeFailed as err:
             if err.unavailable:
                 raise
-            raise self._failed(name, err, tell, backoffs) from err
+            raise self._record_failure(name, err, record_event, backoffs) from err
         backoffs.pop(name, None)
         if present is None:
-            raise ImageProblem("ErrImagePull", f"{name} was pulled but is not there", self._now() + BACKOFF_INITIAL_S)
+            raise ImageProblem("ErrImagePull", f"{name} was pulled but is missing", self._now() + BACKOFF_INITIAL_S)
         now = self._now()
-        tell(
+        record_event(
             "Normal",
             "Pulled",
-            f'Successfully pulled image "{name}" in {_duration(now - began)} ({_duration(now - asked)} including '
-            f"waiting). Image size: {present.size_bytes} bytes.",
+            f'Successfully pulled image "{name}" in {_duration(now - started)} ({_duration(now - requested_at)} '
+            f"including waiting). Image size: {present.size_bytes} bytes.",
         )
         return present
 
@@ -178,8 +185,8 @@ class Images:
         if records is not None:
             recorded = records.image_ids()
             records.add(name, image.id, auth)
-            listed = (await self._runtime.call("ListImages", cri.ListImagesRequest())).images
-            records.forget(recorded - {other.id.rpartition(":")[2] for other in listed})
+            images = (await self._runtime.call("ListImages", cri.ListImagesRequest())).images
+            records.forget(recorded - {other.id.rpartition(":")[2] for other in images})
         return _image(image)
 
     async def _pull_with(self, name: str, auths: list[cri.AuthConfig]) -> cri.AuthConfig | None:
@@ -195,12 +202,12 @@ class Images:
                 return await pull(auth)
         return await pull(auths[-1] if auths else None)
 
-    def _failed(self, name: str, err: RuntimeFailed, tell: Tell, backoffs: Backoffs) -> ImageProblem:
-        held = backoffs.get(name)
-        delay = BACKOFF_INITIAL_S if held is None else min(2 * held.delay_s, BACKOFF_MAX_S)
+    def _record_failure(self, name: str, err: RuntimeFailed, record_event: Tell, backoffs: Backoffs) -> ImageProblem:
+        previous = backoffs.get(name)
+        delay = BACKOFF_INITIAL_S if previous is None else min(2 * previous.delay_s, BACKOFF_MAX_S)
         backoff = backoffs[name] = _Backoff(delay, self._now() + delay, str(err))
-        tell("Warning", "Failed", f'Failed to pull image "{name}": {err}')
-        tell("Warning", "Failed", "Error: ErrImagePull")
+        record_event("Warning", "Failed", f'Failed to pull image "{name}": {err}')
+        record_event("Warning", "Failed", "Error: ErrImagePull")
         log.info("image pull failed", extra={"image": name, "cause": str(err), "retry_s": delay})
         return ImageProblem("ErrImagePull", backoff.message, backoff.until)
 

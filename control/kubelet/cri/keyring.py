@@ -57,22 +57,22 @@ def place_of(server: str) -> str:
     return host + slash + path if path else host
 
 
-def matches(place: str, repository: str) -> bool:
+def matches(scope: str, repository: str) -> bool:
     """True if an entry applies to a repository: host parts match, ports are equal, and its path is a prefix."""
-    (place_host, _, place_path), (host, _, path) = place.partition("/"), repository.lower().partition("/")
-    (pattern, _, wanted_port), (name, _, port) = place_host.partition(":"), host.partition(":")
+    (scope_host, _, scope_path), (host, _, path) = scope.partition("/"), repository.lower().partition("/")
+    (pattern, _, scope_port), (name, _, port) = scope_host.partition(":"), host.partition(":")
     patterns, names = pattern.split("."), name.split(".")
     return (
-        wanted_port == port
+        scope_port == port
         and len(patterns) == len(names)
-        and path.startswith(place_path)
+        and path.startswith(scope_path)
         and all(map(fnmatchcase, names, patterns))
     )
 
 
-def _is_named(place: str, image: str) -> bool:
+def _is_named(scope: str, image: str) -> bool:
     """True if an image's name begins with the entry's host, which has neither dot nor port, as in some networks."""
-    return not any(c in place for c in ".:/*") and image.startswith(f"{place}/")
+    return not any(c in scope for c in ".:/*") and image.startswith(f"{scope}/")
 
 
 def _entries(secret: core.Secret) -> Mapping[str, cri.AuthConfig]:

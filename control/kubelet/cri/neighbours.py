@@ -1,6 +1,6 @@
-"""Fetch images from other nodes that no registry has: those that somebody built or loaded there.
+"""Fetches images that were built or loaded on other nodes, and are therefore in no registry.
 
-Images that were pulled are not given on, because a pod may need a login for their registry.
+Pulled images are not shared, because a pod may need credentials for their registry.
 """
 
 import asyncio
@@ -24,24 +24,24 @@ log = logging.getLogger(__name__)
 
 
 ANSWER_S = 5.0
-"""How long a node may take to say whether it has an image, seconds."""
+"""How long a node may take to respond whether it has an image, seconds."""
 
 
 class NotShared(Exception):
-    """This node does not have the image, or has it from a registry."""
+    """This node does not have the image, or pulled it from a registry."""
 
 
 async def give(runtime: Runtime, name: str) -> AsyncIterator[bytes]:
     """An archive with an image of this node. Raises NotShared, RuntimeFailed."""
     response = await runtime.call("ImageStatus", cri.ImageStatusRequest(image=cri.ImageSpec(image=name)))
     if not response.HasField("image") or response.image.repo_digests:
-        raise NotShared(f'image "{name}" was not made on this node')
+        raise NotShared(f'image "{name}" was not built or loaded on this node')
     async for chunk in runtime.save(images_pb2.SaveRequest(images=[name])):
         yield chunk.data
 
 
 class Neighbours:
-    """The other nodes of the cluster, as the node ``own`` sees them."""
+    """Fetches images for the node ``own`` from the other nodes of the cluster."""
 
     def __init__(self, client: Client, runtime: Runtime, own: str, tls: TLS | None) -> None:
         self._client, self._runtime, self._own, self._tls = client, runtime, own, tls
@@ -60,7 +60,7 @@ class Neighbours:
 
     async def _copy(self, node: core.Node, name: str) -> bool:
         port = node.status.daemonEndpoints.kubeletEndpoint.Port
-        address = next((each.address for each in node.status.addresses if each.type == "InternalIP"), "")
+        address = next((entry.address for entry in node.status.addresses if entry.type == "InternalIP"), "")
         async with open_channel(f"[{address}]:{port}" if ":" in address else f"{address}:{port}", self._tls) as channel:
             archive = NodeStub(channel).Image(ImageRequest(reference=name))
             try:
@@ -77,10 +77,10 @@ class Neighbours:
                 return True
             except grpc.aio.AioRpcError as err:
                 if err.code() not in (grpc.StatusCode.NOT_FOUND, grpc.StatusCode.UNIMPLEMENTED):
-                    facts = {"image": name, "node": node.metadata.name, "cause": err.details()}
-                    log.info("cannot fetch an image from another node", extra=facts)
+                    fields = {"image": name, "node": node.metadata.name, "cause": err.details()}
+                    log.info("cannot fetch an image from another node", extra=fields)
             except TimeoutError:
-                log.info("another node does not answer", extra={"image": name, "node": node.metadata.name})
+                log.info("another node is not responding", extra={"image": name, "node": node.metadata.name})
             except RuntimeFailed as err:
                 log.warning("cannot load another node's image", extra={"image": name, "cause": str(err)})
         return False

@@ -1,8 +1,8 @@
-"""Finds pods whose state in the runtime changed (Kubernetes' name: pod lifecycle event generator, PLEG).
+"""The pod lifecycle event generator (PLEG): finds pods whose state in the runtime has changed.
 
-It listens to container events, and lists the runtime every 30 s in case one was lost. A runtime without events is
-listed every second. It only reports which pods to look at; the pod's worker reads the state itself, so a lost or
-repeated event does no harm.
+It listens to container events, and relists every 30 s in case one was lost. A runtime without events is relisted every
+second. It only reports which pods to sync; the pod's worker reads the state itself, so a lost or repeated event does no
+harm.
 """
 
 import asyncio
@@ -24,10 +24,10 @@ RETRY_S, RETRY_MAX_S = 0.1, 1.0
 
 
 class Listener:
-    """Calls ``look_at(uid)`` for each pod that may have changed, and ``up(bool)`` when the runtime goes down or up."""
+    """Calls ``on_change(uid)`` for each pod that may have changed, and ``up(bool)`` when runtime health changes."""
 
-    def __init__(self, runtime: Runtime, look_at: Callable[[str], None], up: Callable[[bool], None]) -> None:
-        self._runtime, self._look_at, self._up = runtime, look_at, up
+    def __init__(self, runtime: Runtime, on_change: Callable[[str], None], up: Callable[[bool], None]) -> None:
+        self._runtime, self._on_change, self._up = runtime, on_change, up
         self._known: dict[str, int] = {}
         self._relist_now = asyncio.Event()
         self._every_s = RELIST_S
@@ -41,14 +41,14 @@ class Listener:
     async def run(self) -> None:
         """Listen until cancelled."""
         async with asyncio.TaskGroup() as tasks:
-            tasks.create_task(self._relist_for_ever(), name="relist")
+            tasks.create_task(self._relist_forever(), name="relist")
             tasks.create_task(self._listen(), name="container-events")
 
     async def _listen(self) -> None:
         retry_s = RETRY_S
         while True:
             try:
-                # List at once, to find changes from the time without an event stream.
+                # Relist immediately, to find the changes that happened while there was no event stream.
                 self._every_s = BACKSTOP_S
                 self._relist_now.set()
                 async for event in self._runtime.events():
@@ -60,7 +60,7 @@ class Listener:
                         (c.labels.get(POD_UID, "") for c in event.containers_statuses), ""
                     )
                     if uid:
-                        self._look_at(uid)
+                        self._on_change(uid)
                     else:
                         self._relist_now.set()
             except RuntimeSilent:
@@ -79,15 +79,15 @@ class Listener:
             await asyncio.sleep(retry_s)
             retry_s = min(2 * retry_s, RETRY_MAX_S)
 
-    async def _relist_for_ever(self) -> None:
+    async def _relist_forever(self) -> None:
         while True:
             self._relist_now.clear()
             try:
                 await self._relist()
-                self._say(True)
+                self._set_responding(True)
             except RuntimeFailed as err:
-                self._say(False)
-                log.debug("runtime does not answer", extra={"cause": str(err)})
+                self._set_responding(False)
+                log.debug("runtime is not responding", extra={"cause": str(err)})
             try:
                 async with asyncio.timeout(self._every_s if self._answers else RELIST_S):
                     await self._relist_now.wait()
@@ -98,11 +98,11 @@ class Listener:
         fingerprints = await self._runtime.fingerprint()
         for uid in sorted(set(fingerprints) | set(self._known)):
             if uid and fingerprints.get(uid) != self._known.get(uid):
-                self._look_at(uid)
+                self._on_change(uid)
         self._known = fingerprints
 
-    def _say(self, answers: bool) -> None:
-        if answers != self._answers:
-            self._answers = answers
-            log.log(logging.INFO if answers else logging.WARNING, "runtime is %s", "back" if answers else "down")
-            self._up(answers)
+    def _set_responding(self, responding: bool) -> None:
+        if responding != self._answers:
+            self._answers = responding
+            log.log(logging.INFO if responding else logging.WARNING, "runtime is %s", "back" if responding else "down")
+            self._up(responding)

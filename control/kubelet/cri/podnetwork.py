@@ -1,11 +1,11 @@
-"""The network of pods on a runtime that was not started for this cluster.
+"""The CNI configuration for pods on an external runtime.
 
-A runtime such as containerd asks CNI plugins for a pod's network, by a configuration that somebody must write. If there
-is one, it stays. If there is none, the kubelet writes one that gives pods the addresses of this node, as the add-ons of
-Kubernetes do. Packets between pods are routed, so that they pass the packet filter with the network policies.
+A runtime such as containerd sets up a pod's network with CNI plugins, and needs a configuration for that. An existing
+one is kept. If there is none, the kubelet writes one that gives pods the addresses of this node, as Kubernetes' network
+add-ons do. Packets between pods are routed, so that they pass the packet filter that enforces network policies.
 
 Source: the CNI specification, "Network configuration format"; the reference of the plugins ptp, host-local, portmap and
-firewall; containerd's documentation of its CRI plugin for where it looks.
+firewall; containerd's documentation of its CRI plugin for the location of the file.
 """
 
 import asyncio
@@ -25,17 +25,18 @@ log = logging.getLogger(__name__)
 
 NAME = "knarr"
 LOAD_S, LOOK_S = 5.0, 0.05
-"""How long a runtime may take to notice the file, and how often to look, seconds."""
+"""How long a runtime may take to notice the file, and the polling interval, seconds."""
 
 
 def configuration(pod_cidr: str, records: str, has_iptables: bool, mtu: int = 0) -> dict[str, Any]:
-    """The CNI configuration for a range of addresses. Pure. ``records``: where the plugin notes who has which.
-    ``mtu`` 0 is the kernel's default."""
+    """The CNI configuration for a range of addresses. Pure.
+
+    ``records`` is the directory in which the plugin stores its allocations. ``mtu`` 0 is the kernel's default.
+    """
     ranges = [[{"subnet": pod_cidr}]]
     ipam = {"type": "host-local", "dataDir": records, "ranges": ranges, "routes": [{"dst": "0.0.0.0/0"}]}
-    plugins: list[dict[str, Any]] = [
-        {"type": "ptp", "ipMasq": False, "mtu": mtu, "ipam": ipam}
-    ]  # the proxy masquerades
+    # The proxy does the masquerading.
+    plugins: list[dict[str, Any]] = [{"type": "ptp", "ipMasq": False, "mtu": mtu, "ipam": ipam}]
     if has_iptables:
         plugins += [{"type": "portmap", "capabilities": {"portMappings": True}, "snat": True}, {"type": "firewall"}]
     return {"cniVersion": "0.4.0", "name": NAME, "plugins": plugins}
@@ -43,11 +44,11 @@ def configuration(pod_cidr: str, records: str, has_iptables: bool, mtu: int = 0)
 
 def is_ready(status: cri.StatusResponse) -> bool:
     """Whether the runtime has a network for pods."""
-    return any(each.type == "NetworkReady" and each.status for each in status.status.conditions)
+    return any(condition.type == "NetworkReady" and condition.status for condition in status.status.conditions)
 
 
 class PodNetwork:
-    """Gives the runtime a configuration when it needs one. ``records``: a directory of the kubelet."""
+    """Writes a configuration for the runtime if it needs one. ``records``: a directory of the kubelet."""
 
     def __init__(self, runtime: Runtime, records: Path) -> None:
         self._runtime, self._records = runtime, records
@@ -60,29 +61,29 @@ class PodNetwork:
         if directory is None or (is_ready(status) and not (directory / containerd.NETWORK).exists()):
             return
         has_iptables, mtu = shutil.which("iptables") is not None, uplink_mtu() - TUNNEL_BYTES
-        wanted = json.dumps(configuration(pod_cidr, str(self._records), has_iptables, mtu), indent=2)
+        desired = json.dumps(configuration(pod_cidr, str(self._records), has_iptables, mtu), indent=2)
         file = directory / containerd.NETWORK
-        if file.exists() and file.read_text() == wanted:
+        if file.exists() and file.read_text() == desired:
             return
         directory.mkdir(parents=True, exist_ok=True)
-        replace_file(file, wanted)
-        log.info("the runtime gets a network for pods", extra={"file": str(file), "range": pod_cidr})
+        replace_file(file, desired)
+        log.info("wrote the CNI configuration for pods", extra={"file": str(file), "range": pod_cidr})
         try:
             async with asyncio.timeout(LOAD_S):
                 while not is_ready(await self._status()):  # noqa: ASYNC110 - another process's readiness has no Event
                     await asyncio.sleep(LOOK_S)
         except TimeoutError:
-            log.warning("the runtime does not use the network for pods yet", extra={"file": str(file)})
+            log.warning("the runtime has not loaded the CNI configuration yet", extra={"file": str(file)})
 
     async def _status(self) -> cri.StatusResponse:
-        answer: cri.StatusResponse = await self._runtime.call("Status", cri.StatusRequest(verbose=True), 10.0)
-        return answer
+        response: cri.StatusResponse = await self._runtime.call("Status", cri.StatusRequest(verbose=True), 10.0)
+        return response
 
 
 async def uses_systemd(runtime: Runtime) -> bool:
-    """Whether containerd wants systemd's names for cgroups. Before version 2.0 it only says so among its settings."""
+    """Whether containerd expects systemd cgroup names. Before version 2.0 it only reports that in its settings."""
     try:
-        answer = await runtime.call("Status", cri.StatusRequest(verbose=True), 10.0)
+        response = await runtime.call("Status", cri.StatusRequest(verbose=True), 10.0)
     except RuntimeFailed:
         return False
-    return containerd.wants_systemd(answer.info)
+    return containerd.wants_systemd(response.info)

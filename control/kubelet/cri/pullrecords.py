@@ -38,7 +38,7 @@ class PullRecords:
         record = read_record(private)
         if self._path(image.id, PUBLIC).exists() or {*map(_hash, auths)} & {*record.get("credentials", ())}:
             return True
-        if private.exists() and not record:  # damaged: only the registry can tell
+        if private.exists() and not record:  # corrupt: only the registry can decide
             return False
         pulled_from = {*map(repository_of, image.repo_digests)}
         pulling = {path.read_text() for path in self._directory.glob(f"*{PULLING}")}

@@ -38,7 +38,7 @@ CALL_TIMEOUT_S = 120.0
 class RuntimeFailed(Exception):
     """A CRI call failed; the text is the runtime's. Observe the pod again before a retry.
 
-    ``missing``: the sandbox, container or image does not exist. ``unavailable``: the runtime did not answer.
+    ``missing``: the sandbox, container or image does not exist. ``unavailable``: the runtime did not respond.
     """
 
     def __init__(self, call: str, code: grpc.StatusCode, detail: str) -> None:
@@ -49,10 +49,10 @@ class RuntimeFailed(Exception):
 
 
 class RuntimeSilent(RuntimeFailed):
-    """The runtime does not offer this call (UNIMPLEMENTED)."""
+    """The runtime does not implement this call (UNIMPLEMENTED)."""
 
 
-def _failed(call: str, err: grpc.aio.AioRpcError) -> RuntimeFailed:
+def _wrap_error(call: str, err: grpc.aio.AioRpcError) -> RuntimeFailed:
     kind = RuntimeSilent if err.code() is grpc.StatusCode.UNIMPLEMENTED else RuntimeFailed
     return kind(call, err.code(), err.details() or "")
 
@@ -69,8 +69,8 @@ class PodIdentity:
 class Runtime:
     """A CRI runtime at ``endpoint`` (``unix:///...``). Every method raises RuntimeFailed.
 
-    ``owner``: the value of the annotation ``OWNER`` of this kubelet's pods, if the runtime has pods of others, too.
-    Those of others do not appear among changes.
+    ``owner``: the value of the annotation ``OWNER`` on this kubelet's pods, if the runtime is shared with other
+    kubelets. Changes to their pods are not reported.
     """
 
     def __init__(self, endpoint: str, owner: str = "") -> None:
@@ -94,15 +94,15 @@ class Runtime:
             with self.spans.measured(name, request) as metadata:
                 return await getattr(stub, name)(request, timeout=timeout_s, wait_for_ready=False, metadata=metadata)
         except grpc.aio.AioRpcError as err:
-            raise _failed(name, err) from err
+            raise _wrap_error(name, err) from err
 
     async def save(self, request: images_pb2.SaveRequest) -> AsyncIterator[images_pb2.Chunk]:
-        """An archive with images, in chunks. Only our own runtime offers this."""
+        """An archive with images, in chunks. Only knarr's runtime implements this."""
         try:
             async for chunk in self._own.Save(request):
                 yield chunk
         except grpc.aio.AioRpcError as err:
-            raise _failed("Save", err) from err
+            raise _wrap_error("Save", err) from err
 
     async def load(self, chunks: AsyncIterator[images_pb2.Chunk]) -> None:
         """Read images from an archive."""
@@ -111,14 +111,14 @@ class Runtime:
         try:
             await self._own.Load(chunks)
         except grpc.aio.AioRpcError as err:
-            raise _failed("Load", err) from err
+            raise _wrap_error("Load", err) from err
 
     async def keep_images(self, images: Iterable[str], prune: int) -> None:
-        """Protect exactly these images from pruning. Only our own runtime offers this, and :meth:`prunes`."""
+        """Protect exactly these images from pruning. Only knarr's runtime implements this and :meth:`prunes`."""
         try:
             await self._own.Keep(images_pb2.KeepRequest(images=images, prune=prune), timeout=CALL_TIMEOUT_S)
         except grpc.aio.AioRpcError as err:
-            raise _failed("Keep", err) from err
+            raise _wrap_error("Keep", err) from err
 
     async def prunes(self) -> AsyncGenerator[int, None]:
         """The number of each prune that waits for :meth:`keep_images`."""
@@ -127,7 +127,7 @@ class Runtime:
             async for prune in stream:
                 yield prune.number
         except grpc.aio.AioRpcError as err:
-            raise _failed("WatchPrunes", err) from err
+            raise _wrap_error("WatchPrunes", err) from err
         finally:
             stream.cancel()
 
@@ -152,15 +152,15 @@ class Runtime:
     async def systemd_cgroups(self) -> bool:
         """True if the runtime takes systemd slices as cgroup parents. Without RuntimeConfig it takes cgroupfs paths."""
         try:
-            answer = await self.call("RuntimeConfig", cri.RuntimeConfigRequest(), 5.0)
+            response = await self.call("RuntimeConfig", cri.RuntimeConfigRequest(), 5.0)
         except RuntimeSilent:
             return False
-        return answer.HasField("linux") and answer.linux.cgroup_driver == cri.SYSTEMD
+        return response.HasField("linux") and response.linux.cgroup_driver == cri.SYSTEMD
 
     async def pods(self) -> dict[str, PodIdentity]:
         """Every pod with a sandbox, by uid."""
-        answer = await self.call("ListPodSandbox", cri.ListPodSandboxRequest())
-        metadata = (item.metadata for item in answer.items if item.metadata.uid)
+        response = await self.call("ListPodSandbox", cri.ListPodSandboxRequest())
+        metadata = (item.metadata for item in response.items if item.metadata.uid)
         return {meta.uid: PodIdentity(meta.uid, meta.name, meta.namespace) for meta in metadata}
 
     async def fingerprint(self) -> dict[str, int]:
@@ -169,18 +169,18 @@ class Runtime:
             self.call("ListPodSandbox", cri.ListPodSandboxRequest()),
             self.call("ListContainers", cri.ListContainersRequest()),
         )
-        facts: dict[str, set[tuple[str, int]]] = {}
-        ours = [item for item in sandboxes.items if not self._owner or item.annotations.get(OWNER) == self._owner]
-        for item in ours:
-            facts.setdefault(item.metadata.uid, set()).add((item.id, item.state))
+        states: dict[str, set[tuple[str, int]]] = {}
+        owned = [item for item in sandboxes.items if not self._owner or item.annotations.get(OWNER) == self._owner]
+        for item in owned:
+            states.setdefault(item.metadata.uid, set()).add((item.id, item.state))
         for item in containers.containers:
             uid = item.labels.get(POD_UID, "")
-            if not self._owner or uid in facts:
-                facts.setdefault(uid, set()).add((item.id, item.state))
-        return {uid: hash(frozenset(known)) for uid, known in facts.items()}
+            if not self._owner or uid in states:
+                states.setdefault(uid, set()).add((item.id, item.state))
+        return {uid: hash(frozenset(known)) for uid, known in states.items()}
 
     async def observe(self, uid: str) -> PodRuntime:
-        """Everything the runtime has of pod ``uid``."""
+        """The sandboxes and containers of pod ``uid``."""
         labels = {POD_UID: uid}
         sandboxes, containers = await asyncio.gather(
             self.call("ListPodSandbox", cri.ListPodSandboxRequest(filter=cri.PodSandboxFilter(label_selector=labels))),
@@ -200,26 +200,26 @@ class Runtime:
         if item.state != cri.SANDBOX_READY:
             return sandbox_of(item, None)
         try:
-            answer = await self.call("PodSandboxStatus", cri.PodSandboxStatusRequest(pod_sandbox_id=item.id))
+            response = await self.call("PodSandboxStatus", cri.PodSandboxStatusRequest(pod_sandbox_id=item.id))
         except RuntimeFailed as err:
             if err.missing:
                 return None
             raise
-        return sandbox_of(item, answer.status)
+        return sandbox_of(item, response.status)
 
     async def _container(self, item: cri.Container) -> Container | None:
         known = self._exited.get(item.id)
         if known is not None:
             return container_of(item, known)
         try:
-            answer = await self.call("ContainerStatus", cri.ContainerStatusRequest(container_id=item.id))
+            response = await self.call("ContainerStatus", cri.ContainerStatusRequest(container_id=item.id))
         except RuntimeFailed as err:
             if err.missing:
                 return None
             raise
-        if answer.status.state == cri.CONTAINER_EXITED:
-            self._exited[item.id] = answer.status
-        return container_of(item, answer.status)
+        if response.status.state == cri.CONTAINER_EXITED:
+            self._exited[item.id] = response.status
+        return container_of(item, response.status)
 
     def forget(self, container_ids: Iterable[str]) -> None:
         """Drop the cached status of removed containers."""
@@ -227,7 +227,7 @@ class Runtime:
             self._exited.pop(container_id, None)
 
     async def events(self) -> AsyncIterator[cri.ContainerEventResponse]:
-        """Container events as they happen, until the stream ends. Raises RuntimeSilent if the runtime has none."""
+        """Container events as they happen, until the stream ends. Raises RuntimeCallUnimplemented if there are none."""
         stream = self._runtime.GetContainerEvents(cri.GetEventsRequest())
         try:
             async for event in stream:

@@ -1,4 +1,4 @@
-"""Remembers how long the last calls to the runtime took, by pod, for ``ctl trace``.
+"""Records the duration of recent runtime calls, by pod, for ``ctl trace``.
 
 Each call also carries a W3C ``traceparent``, whose trace id is the pod's uid. So a runtime that writes traces puts its
 own spans into the same trace.
@@ -16,13 +16,13 @@ from control.api.times import format_micros
 from protos.knarr import insight_pb2 as pb
 
 MOST = 4096
-"""How many calls are remembered, for all pods together."""
+"""How many calls are recorded, for all pods together."""
 
 pod_uid: ContextVar[str] = ContextVar("pod_uid", default="")
 """The pod for which the current task works."""
 
 LOOKS = ("List", "Status", "Stats", "Info")
-"""Endings or beginnings of calls that change nothing. They are frequent, and not remembered."""
+"""Prefixes or suffixes of read-only calls. They are frequent, and not recorded."""
 
 
 class _Call(NamedTuple):
@@ -35,7 +35,7 @@ class _Call(NamedTuple):
 
 
 class Spans:
-    """The last calls of one kubelet."""
+    """The recent calls of one kubelet."""
 
     def __init__(self) -> None:
         self._calls: deque[_Call] = deque(maxlen=MOST)
@@ -43,7 +43,7 @@ class Spans:
 
     @contextmanager
     def measured(self, name: str, request: Any) -> Iterator[Sequence[tuple[str, str]]]:
-        """Remember the call that the block makes, if it works for a pod. Yields the metadata to send."""
+        """Record the call that the block makes, if it is for a pod. Yields the metadata to send."""
         uid = pod_uid.get()
         if not uid or name.startswith(LOOKS) or name.endswith(LOOKS):
             yield ()
@@ -56,7 +56,7 @@ class Spans:
             self._calls.append(_Call(uid, name, began, time.monotonic() - clock, _detail(request), failed))
 
     def of(self, uid: str) -> list[pb.Span]:
-        """The remembered calls for a pod."""
+        """The recorded calls for a pod."""
         return [
             pb.Span(
                 service="kubelet",

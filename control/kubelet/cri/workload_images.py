@@ -1,7 +1,7 @@
-"""Tells the runtime which images the cluster's workloads name, so that pruning keeps them.
+"""Reports the images of the cluster's workloads to the runtime, so that pruning keeps them.
 
 The runtime stores the list for the time when no kubelet runs. It gets a new one after each change, when the kubelet
-stops, and whenever it is about to prune: so a workload is protected from the moment of its creation.
+stops, and whenever it is about to prune, so a workload is protected from the moment of its creation.
 """
 
 import asyncio
@@ -15,7 +15,7 @@ log = logging.getLogger(__name__)
 
 RETRY_S = 2.0
 LAST_REPORT_S = 1.0
-"""How long a kubelet that stops tries to send the list."""
+"""How long a stopping kubelet tries to send the list."""
 
 
 class WorkloadImages:

@@ -1,1 +1,1 @@
-"""Volumes of storage drivers (CSI): finds the drivers of this node, and has them mount volumes."""
+"""CSI volumes: discovers the storage drivers of this node, and calls them to mount volumes."""

@@ -1,4 +1,4 @@
-"""Tells the control plane which attached volumes this node may have mounted, so that it detaches none of them."""
+"""Reports the attached volumes that this node may have mounted (``volumesInUse``), so that none is detached."""
 
 import asyncio
 import json
@@ -35,7 +35,13 @@ class InUse:
             if self._reported is None:
                 self._reported = [*(await self._client.get(core.Node, self._node)).status.volumesInUse]
             known = (json.loads(path.read_text()) for path in self._pods.glob(self._records))
-            names = sorted({name_on_node(it["driverName"], it["volumeHandle"]) for it in known if it.get("attached")})
+            names = sorted(
+                {
+                    name_on_node(record["driverName"], record["volumeHandle"])
+                    for record in known
+                    if record.get("attached")
+                }
+            )
             if names != self._reported:
                 body = {"status": {"volumesInUse": names}}
                 await self._client.patch(core.Node, self._node, body, subresource="status")

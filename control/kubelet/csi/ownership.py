@@ -1,4 +1,4 @@
-"""Gives the files of a volume to the group of a pod (``fsGroup``), if its driver wants that.
+"""Applies a pod's ``fsGroup`` to the files of a volume, if the driver's policy requires it.
 
 Source: Kubernetes' documentation, "Configure a Security Context for a Pod", and ``fsGroupPolicy`` of CSIDriver.
 """
@@ -13,7 +13,7 @@ from protos.k8s import core_v1_pb2 as core
 from protos.k8s.storage_v1_pb2 import CSIDriver
 
 FILE, FOLDER = 0o660, stat.S_ISGID | 0o770
-"""The group's minimum permissions. New files in a folder belong to the group, too."""
+"""The group's minimum permissions. New files in a directory inherit the group."""
 
 
 def group_of(pod: core.Pod) -> int | None:
@@ -22,42 +22,42 @@ def group_of(pod: core.Pod) -> int | None:
     return context.fsGroup if context.HasField("fsGroup") else None
 
 
-def is_ours(driver: CSIDriver, wanted: Wanted) -> bool:
+def is_ours(driver: CSIDriver, volume: Wanted) -> bool:
     """Whether the kubelet changes the group of the volume's files. Pure.
 
     By default it does if the volume has a file system of its own that only one node uses.
     """
     policy = driver.spec.fsGroupPolicy or "ReadWriteOnceWithFSType"
-    if wanted.read_only or policy == "None":
+    if volume.read_only or policy == "None":
         return False
-    is_alone = wanted.is_ephemeral or "ReadWriteOnce" in wanted.modes or "ReadWriteOncePod" in wanted.modes
-    return policy == "File" or (bool(wanted.fs_type) and is_alone)
+    is_single_node = volume.is_ephemeral or "ReadWriteOnce" in volume.modes or "ReadWriteOncePod" in volume.modes
+    return policy == "File" or (bool(volume.fs_type) and is_single_node)
 
 
 def give(top: Path, group: int, only_if_needed: bool = False) -> None:
-    """Give everything below ``top`` to a group. Raises OSError.
+    """Recursively change the group of ``top``. Raises OSError.
 
-    ``only_if_needed``: do nothing if ``top`` itself belongs to it, because a large volume takes long
+    ``only_if_needed``: do nothing if ``top`` itself already has the group, because a large volume takes a long time
     (``fsGroupChangePolicy: OnRootMismatch``).
     """
-    about = top.stat()
-    if only_if_needed and about.st_gid == group and about.st_mode & FOLDER == FOLDER:
+    info = top.stat()
+    if only_if_needed and info.st_gid == group and info.st_mode & FOLDER == FOLDER:
         return
-    # The top is last, since it says that all is done.
-    for _, _, files, folder in os.fwalk(top, topdown=False):
+    # The top directory comes last, because its group marks the change as complete.
+    for _, _, files, dir_fd in os.fwalk(top, topdown=False):
         for name in files:
-            _give_file(name, folder, group)
-        os.fchown(folder, *RIGHTS.owner(-1, group))
-        os.fchmod(folder, stat.S_IMODE(os.fstat(folder).st_mode) | FOLDER)
+            _set_file_ownership(name, dir_fd, group)
+        os.fchown(dir_fd, *RIGHTS.owner(-1, group))
+        os.fchmod(dir_fd, stat.S_IMODE(os.fstat(dir_fd).st_mode) | FOLDER)
 
 
-def _give_file(name: str, folder: int, group: int) -> None:
-    """Give one file in an open folder to the group. It is opened first: a pod that uses the volume already could put a
-    link to a file of this machine in its place."""
-    file = os.open(name, os.O_PATH | os.O_NOFOLLOW, dir_fd=folder)
+def _set_file_ownership(name: str, dir_fd: int, group: int) -> None:
+    """Change the group of one file in an open directory. The file is opened first, because a pod that already uses the
+    volume could replace it with a link to a file of the host."""
+    file = os.open(name, os.O_PATH | os.O_NOFOLLOW, dir_fd=dir_fd)
     try:
         mode = os.fstat(file).st_mode
-        if not stat.S_ISLNK(mode):  # nobody needs to own a link
+        if not stat.S_ISLNK(mode):  # the ownership of a link does not matter
             os.chown(f"/proc/self/fd/{file}", *RIGHTS.owner(-1, group))
             Path(f"/proc/self/fd/{file}").chmod(stat.S_IMODE(mode) | FILE)
     finally:

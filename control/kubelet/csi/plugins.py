@@ -1,4 +1,4 @@
-"""Finds the drivers of this node, for storage (CSI) and for devices (DRA), by the sockets on which they register.
+"""The plugin watcher: discovers the storage (CSI) and device (DRA) drivers of this node by their registration sockets.
 
 Source: Kubernetes' plugin registration; the design "CSI Volume Plugins in Kubernetes", registration of drivers.
 """
@@ -28,12 +28,12 @@ log = logging.getLogger(__name__)
 
 CSI_PLUGIN, DEVICE_PLUGIN = "CSIPlugin", "DRAPlugin"
 DEVICE_API = "v1.DRAPlugin"
-"""The version of the API of device drivers that this kubelet speaks."""
+"""The version of the DRA plugin API that this kubelet supports."""
 LOOK_S = 1.0
-"""Interval between two looks at the directory, seconds."""
+"""The interval between two scans of the directory, seconds."""
 TIMEOUT_S = 10.0
 GONE_S = 30.0
-"""How long a driver for devices may be gone, as for an update, before its devices are taken from the API, seconds."""
+"""How long a device driver may be absent, such as for an update, before its devices are deleted, seconds."""
 
 
 @dataclass(frozen=True)
@@ -44,57 +44,59 @@ class Driver:
     endpoint: str
     node_id: str
     stages: bool
-    """Whether it prepares a volume for the node before it mounts it for pods."""
+    """Whether it stages a volume on the node before it mounts it for pods."""
     grows: bool = False
-    """Whether the file system of a volume that has grown must grow, too."""
+    """Whether the file system of an expanded volume must also be expanded on the node."""
     sets_group: bool = False
-    """Whether it gives the files of a volume to the group of the pod (fsGroup)."""
+    """Whether it applies the pod's fsGroup to the files of a volume itself."""
     volumes_max: int = 0
     topology: dict[str, str] = field(default_factory=dict)
 
 
 class Plugins:
-    """The drivers that have registered in ``place``. Call ``run`` to find them."""
+    """The drivers that have registered in ``registry_dir``. Call ``run`` to discover them."""
 
-    def __init__(self, client: Client, node: str, place: Path) -> None:
-        self._client, self._node, self._place = client, node, place
+    def __init__(self, client: Client, node: str, registry_dir: Path) -> None:
+        self._client, self._node, self._registry_dir = client, node, registry_dir
         self.drivers: dict[str, Driver] = {}
         self.device_drivers: dict[str, str] = {}
         """The sockets of drivers for devices, by name."""
-        self._tidy_at = math.inf
+        self._wipe_at = math.inf
         self._known: dict[Path, tuple[int, str]] = {}
-        """By socket: its inode, and the name of its driver; the name is empty if it is none."""
+        """By socket: its inode, and the name of its driver, which is empty for an unknown plugin type."""
 
     async def run(self) -> None:
         """Register and forget drivers until cancelled."""
-        self._place.mkdir(parents=True, exist_ok=True)
+        self._registry_dir.mkdir(parents=True, exist_ok=True)
         while True:
-            sockets = {path: path.stat().st_ino for path in self._place.rglob("*") if path.is_socket()}
+            sockets = {path: path.stat().st_ino for path in self._registry_dir.rglob("*") if path.is_socket()}
             for path in [path for path, (inode, _) in self._known.items() if sockets.get(path) != inode]:
                 await self._forget(path)
             for path, inode in sockets.items():
                 if path not in self._known:
                     await self._register(path, inode)
-            if time.monotonic() >= self._tidy_at:
-                await self._tidy()
+            if time.monotonic() >= self._wipe_at:
+                await self._delete_stale_slices()
             await asyncio.sleep(LOOK_S)
 
-    async def _tidy(self) -> None:
+    async def _delete_stale_slices(self) -> None:
         """Delete the ResourceSlices of drivers that are gone, so that no pod is scheduled to their devices."""
         from protos.k8s.resource_v1_pb2 import ResourceSlice
 
-        self._tidy_at = math.inf
+        self._wipe_at = math.inf
         try:
-            for each in (await self._client.list(ResourceSlice, field_selector=f"spec.nodeName={self._node}")).items:
-                if each.spec.driver not in self.device_drivers:
-                    await self._client.delete(ResourceSlice, each.metadata.name)
+            for resource_slice in (
+                await self._client.list(ResourceSlice, field_selector=f"spec.nodeName={self._node}")
+            ).items:
+                if resource_slice.spec.driver not in self.device_drivers:
+                    await self._client.delete(ResourceSlice, resource_slice.metadata.name)
         except errors.ApiError as err:
             log.info("cannot delete the devices of a driver that is gone, will retry", extra={"cause": err.message})
-            self._tidy_at = time.monotonic() + GONE_S
+            self._wipe_at = time.monotonic() + GONE_S
 
     def _endpoint(self, info: registration.PluginInfo, path: Path) -> str:
         """The socket of the driver that has registered at ``path``."""
-        return str(relocate(info.endpoint, self._place.parent) if info.endpoint else path)
+        return str(relocate(info.endpoint, self._registry_dir.parent) if info.endpoint else path)
 
     async def _register(self, path: Path, inode: int) -> None:
         async with open_channel(f"unix://{path}") as channel:
@@ -105,19 +107,19 @@ class Plugins:
                     await self._register_devices(stub, info, path, inode)
                     return
                 if info.type != CSI_PLUGIN:
-                    log.info("not a driver that this kubelet knows", extra={"plugin": info.name, "type": info.type})
+                    log.info("unsupported plugin type", extra={"plugin": info.name, "type": info.type})
                     self._known[path] = inode, ""
                     return
                 driver = await describe(info.name, self._endpoint(info, path))
                 self.drivers[info.name] = driver
-                await self._tell()
+                await self._update_csi_node()
                 self._known[path] = inode, info.name
                 await stub.NotifyRegistrationStatus(
                     registration.RegistrationStatus(plugin_registered=True), timeout=TIMEOUT_S
                 )
                 log.info("storage driver registered", extra={"driver": info.name, "node": driver.node_id})
             except grpc.aio.AioRpcError as err:  # it may still be starting
-                log.info("a plugin does not answer", extra={"socket": str(path), "cause": err.details()})
+                log.info("a plugin is not responding", extra={"socket": str(path), "cause": err.details()})
             except errors.ApiError as err:
                 log.info("cannot write CSINode", extra={"node": self._node, "cause": err.message})
 
@@ -139,34 +141,34 @@ class Plugins:
         _, name = self._known.pop(path)
         if self.device_drivers.pop(name.removeprefix(f"{DEVICE_PLUGIN} "), None) and name.startswith(DEVICE_PLUGIN):
             log.info("device driver is gone", extra={"driver": name})
-            self._tidy_at = time.monotonic() + GONE_S
+            self._wipe_at = time.monotonic() + GONE_S
         if self.drivers.pop(name, None) is not None:
             log.info("storage driver is gone", extra={"driver": name})
             try:
-                await self._tell()
+                await self._update_csi_node()
             except errors.ApiError as err:  # the next change writes it again
                 log.info("cannot write CSINode", extra={"node": self._node, "cause": err.message})
 
-    async def _tell(self) -> None:
-        """Write the drivers to this node's CSINode, and where their volumes are to its labels."""
+    async def _update_csi_node(self) -> None:
+        """Write the drivers to this node's CSINode, and their topology to the node's labels."""
         node = await self._client.get(core.Node, self._node)
         if labels := {key: value for driver in self.drivers.values() for key, value in driver.topology.items()}:
             body = {"metadata": {"labels": labels}}
             await self._client.patch(core.Node, self._node, body, patch_type="strategic")
-        wanted = csi_node(node, self.drivers.values())
+        desired = csi_node(node, self.drivers.values())
         try:
             existing = await self._client.get(CSINode, self._node)
         except errors.NotFound:
-            await self._client.create(wanted)
+            await self._client.create(desired)
             return
         changed: CSINode = meta.copy_of(existing)
-        changed.spec.CopyFrom(wanted.spec)
+        changed.spec.CopyFrom(desired.spec)
         if changed != existing:
             await self._client.update(changed)
 
 
 def csi_node(node: core.Node, drivers: Iterable[Driver]) -> CSINode:
-    """The object that tells the drivers of a node. Pure."""
+    """The CSINode object that lists the drivers of a node. Pure."""
     result = CSINode(metadata={"name": node.metadata.name})
     result.metadata.ownerReferences.add(apiVersion="v1", kind="Node", name=node.metadata.name, uid=node.metadata.uid)
     for driver in drivers:
@@ -178,13 +180,13 @@ def csi_node(node: core.Node, drivers: Iterable[Driver]) -> CSINode:
 
 
 async def describe(name: str, endpoint: str) -> Driver:
-    """Ask a driver about this node. Raises AioRpcError."""
+    """Query a driver for its node information and capabilities. Raises AioRpcError."""
     async with open_channel(f"unix://{endpoint}") as channel:
         stub = NodeStub(channel)
         info = await stub.NodeGetInfo(csi.NodeGetInfoRequest(), timeout=TIMEOUT_S)
-        answer = await stub.NodeGetCapabilities(csi.NodeGetCapabilitiesRequest(), timeout=TIMEOUT_S)
-    able, RPC = {each.rpc.type for each in answer.capabilities}, csi.NodeServiceCapability.RPC
+        response = await stub.NodeGetCapabilities(csi.NodeGetCapabilitiesRequest(), timeout=TIMEOUT_S)
+    supported, RPC = {capability.rpc.type for capability in response.capabilities}, csi.NodeServiceCapability.RPC
     return Driver(
-        name, endpoint, info.node_id, RPC.STAGE_UNSTAGE_VOLUME in able, RPC.EXPAND_VOLUME in able,
-        RPC.VOLUME_MOUNT_GROUP in able, info.max_volumes_per_node, dict(info.accessible_topology.segments),
+        name, endpoint, info.node_id, RPC.STAGE_UNSTAGE_VOLUME in supported, RPC.EXPAND_VOLUME in supported,
+        RPC.VOLUME_MOUNT_GROUP in supported, info.max_volumes_per_node, dict(info.accessible_topology.segments),
     )  # fmt: skip

@@ -1,4 +1,4 @@
-"""The requests to a storage driver for a volume. Pure.
+"""Builds the CSI requests for a volume. Pure.
 
 Source: the Container Storage Interface v1, node service; Kubernetes' documentation for developers of CSI drivers.
 """
@@ -22,7 +22,7 @@ MODES = {
 }
 POD = "csi.storage.k8s.io/"
 GROWING = ("Resizing", "FileSystemResizePending", "ControllerResizeError", "NodeResizeError")
-"""Conditions of a claim whose volume grows."""
+"""The conditions of a claim whose volume is being expanded."""
 
 
 @dataclass(frozen=True)
@@ -39,15 +39,15 @@ class Wanted:
     modes: Sequence[str] = ()
     attributes: Mapping[str, str] = field(default_factory=dict)
     is_ephemeral: bool = False
-    """Whether the driver makes the volume for this pod and removes it with the pod."""
+    """Whether the driver creates the volume for this pod and removes it with the pod."""
     stage_secret: tuple[str, str] | None = None
     publish_secret: tuple[str, str] | None = None
     grow_secret: tuple[str, str] | None = None
     """(namespace, name) of the secrets for the driver."""
     claim: tuple[str, str] | None = None
-    """(namespace, name) of the claim that has the volume."""
+    """(namespace, name) of the claim that is bound to the volume."""
     capacity: str = ""
-    """The size of the volume, as its PersistentVolume says."""
+    """The capacity in the PersistentVolume."""
 
 
 def wanted_volumes(pod: core.Pod, claimed: Mapping[str, core.PersistentVolume | None]) -> list[Wanted]:
@@ -88,31 +88,31 @@ def _persistent(name: str, volume: core.PersistentVolume, read_only: bool) -> Wa
     )  # fmt: skip
 
 
-def capability(wanted: Wanted, group: int | None = None) -> csi.VolumeCapability:
-    """How the volume is used: by the widest of its access modes. ``group``: to whom the driver gives its files."""
-    mode = next((MODES[name] for name in reversed(MODES) if name in wanted.modes), Mode.SINGLE_NODE_WRITER)
+def capability(volume: Wanted, group: int | None = None) -> csi.VolumeCapability:
+    """The volume's capability, with the widest of its access modes. ``group``: the group that the driver applies."""
+    mode = next((MODES[name] for name in reversed(MODES) if name in volume.modes), Mode.SINGLE_NODE_WRITER)
     mount = csi.VolumeCapability.MountVolume(
-        fs_type=wanted.fs_type, mount_flags=wanted.mount_options, volume_mount_group="" if group is None else str(group)
+        fs_type=volume.fs_type, mount_flags=volume.mount_options, volume_mount_group="" if group is None else str(group)
     )
     return csi.VolumeCapability(mount=mount, access_mode=Mode(mode=mode))
 
 
-def context(wanted: Wanted, pod: core.Pod, tells_pod: bool) -> dict[str, str]:
-    """The volume's attributes. ``tells_pod``: with the pod that mounts it, for drivers that want to know."""
-    if not tells_pod:
-        return dict(wanted.attributes)
-    about = {
+def context(volume: Wanted, pod: core.Pod, with_pod_info: bool) -> dict[str, str]:
+    """The volume's attributes. ``with_pod_info`` adds the pod that mounts it (``podInfoOnMount``)."""
+    if not with_pod_info:
+        return dict(volume.attributes)
+    pod_info = {
         "pod.name": pod.metadata.name,
         "pod.namespace": pod.metadata.namespace,
         "pod.uid": pod.metadata.uid,
         "serviceAccount.name": pod.spec.serviceAccountName,
-        "ephemeral": str(wanted.is_ephemeral).lower(),
+        "ephemeral": str(volume.is_ephemeral).lower(),
     }
-    return {**wanted.attributes, **{f"{POD}{key}": value for key, value in about.items()}}
+    return {**volume.attributes, **{f"{POD}{key}": value for key, value in pod_info.items()}}
 
 
 def token_text(tokens: Mapping[str, TokenRequestStatus]) -> dict[str, str]:
-    """The tokens of the pod's service account, by audience, as the driver gets them."""
+    """The tokens of the pod's service account, by audience, in the format that the driver receives."""
     if not tokens:
         return {}
     by_audience = {
@@ -126,13 +126,15 @@ def token_text(tokens: Mapping[str, TokenRequestStatus]) -> dict[str, str]:
 
 
 def grown_claim(claim: core.PersistentVolumeClaim, capacity: str) -> core.PersistentVolumeClaim | None:
-    """The claim of a volume whose file system has grown to ``capacity``; None if the claim says so already."""
+    """The claim of a volume whose file system was expanded to ``capacity``; None if its status already shows that."""
     if claims.size(claim.status.capacity) >= quantity.whole(capacity):
         return None
-    grown = core.PersistentVolumeClaim()
-    grown.CopyFrom(claim)
-    grown.status.capacity["storage"].string = capacity
-    grown.status.ClearField("allocatedResourceStatuses")
-    grown.status.ClearField("conditions")
-    grown.status.conditions.extend(each for each in claim.status.conditions if each.type not in GROWING)
-    return grown
+    expanded = core.PersistentVolumeClaim()
+    expanded.CopyFrom(claim)
+    expanded.status.capacity["storage"].string = capacity
+    expanded.status.ClearField("allocatedResourceStatuses")
+    expanded.status.ClearField("conditions")
+    expanded.status.conditions.extend(
+        condition for condition in claim.status.conditions if condition.type not in GROWING
+    )
+    return expanded

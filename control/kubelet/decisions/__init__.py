@@ -1,1 +1,1 @@
-"""The next actions for a pod, and their translation to CRI."""
+"""The kubelet's decisions: the next actions for a pod and their translation to CRI, admission and eviction."""

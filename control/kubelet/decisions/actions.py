@@ -1,4 +1,4 @@
-"""The actions that a plan consists of. The executor carries them out."""
+"""The actions that a plan consists of. The executor performs them."""
 
 from dataclasses import dataclass
 
@@ -49,7 +49,7 @@ class StartContainer:
 
 @dataclass(frozen=True)
 class ResizeContainer:
-    """Give running container ``id`` other limits."""
+    """Change the limits of running container ``id``."""
 
     id: str
     name: str
@@ -76,7 +76,7 @@ class ResizePod:
 
 @dataclass(frozen=True)
 class StopContainer:
-    """Ask container ``id`` to end within ``grace_s`` seconds, then kill it. ``reason`` is the Killing event's text.
+    """Signal container ``id`` to stop, and kill it after ``grace_s`` seconds. ``reason`` is the Killing event's text.
 
     ``order``: the grace period of the pod's deletion; -1 if the pod is not being deleted. ``after``: ids of the
     containers that stop between its preStop hook and its signal. ``is_replaced``: it restarts under any policy.

@@ -1,7 +1,7 @@
-"""Whether the node can run a new pod: it may have been bound without the scheduler, or by one with old data. Pure.
+"""Pod admission: whether the node can run a new pod, which may have been bound directly or from stale data. Pure.
 
-Reasons and messages are the Kubernetes kubelet's. Controllers replace a rejected pod; one that waits for a taken port
-would wait for ever.
+Reasons and messages are the Kubernetes kubelet's. Controllers replace a rejected pod, whereas a pod that waited for a
+host port in use would wait forever.
 """
 
 from collections.abc import Collection, Iterable, Mapping
@@ -27,7 +27,7 @@ class Rejection(NamedTuple):
 
 
 def unsupported(pod: core.Pod, unsafe_sysctls: Collection[str]) -> Rejection | None:
-    """Why the node rejects ``pod`` however much room it has, or None. ``unsafe_sysctls``: the patterns it allows."""
+    """Why the node rejects ``pod`` regardless of free resources, or None. ``unsafe_sysctls``: the allowed patterns."""
     if pod.metadata.labels.get(OS_LABEL, "linux") != "linux":
         message = f"Failed to admit pod as the `{OS_LABEL}` label doesn't match node label"
         return Rejection("PodOSSelectorNodeLabelDoesNotMatch", message)
@@ -39,14 +39,16 @@ def unsupported(pod: core.Pod, unsafe_sysctls: Collection[str]) -> Rejection | N
         )
     for sysctl in pod.spec.securityContext.sysctls:
         name = sysctl.name.replace("/", ".")
-        if name not in SAFE_SYSCTLS and not any(fnmatchcase(name, each.replace("/", ".")) for each in unsafe_sysctls):
+        if name not in SAFE_SYSCTLS and not any(
+            fnmatchcase(name, pattern.replace("/", ".")) for pattern in unsafe_sysctls
+        ):
             remedy = "add it to allowedUnsafeSysctls of the kubelet"
             return Rejection("SysctlForbidden", f'forbidden sysctl: "{sysctl.name}" not allowlisted: {remedy}')
     return None
 
 
 def rejection(pod: core.Pod, others: Iterable[core.Pod], allocatable: Mapping[str, str]) -> Rejection | None:
-    """Why the node rejects ``pod``, or None. ``others``: the pods that it has to run. ``allocatable``: what it offers.
+    """Why the node rejects ``pod``, or None. ``others``: the pods that the node already has to run.
 
     Critical pods are never rejected for lack of resources.
     """
@@ -54,11 +56,11 @@ def rejection(pod: core.Pod, others: Iterable[core.Pod], allocatable: Mapping[st
     for other in others:
         node.add(record_of(other))
     if not is_critical(pod):
-        wanted = {"pods": 1, **pod_requests(pod)}
+        requested = {"pods": 1, **pod_requests(pod)}
         used = {**node.requested, "pods": len(node.pods)}
         for name, text in allocatable.items():
-            if 0 < wanted.get(name, 0) > (capacity := amount(name, text)) - used.get(name, 0):
-                numbers = f"requested: {wanted[name]}, used: {used.get(name, 0)}, capacity: {capacity}"
+            if 0 < requested.get(name, 0) > (capacity := amount(name, text)) - used.get(name, 0):
+                numbers = f"requested: {requested[name]}, used: {used.get(name, 0)}, capacity: {capacity}"
                 return Rejection(f"OutOf{name}", f"Node didn't have enough resource: {name}, {numbers}")
     if reasons := ports(pod, record_of(pod), node):
         return Rejection("NodePorts", f"Predicate NodePorts failed: {reasons[0]}")
@@ -66,7 +68,7 @@ def rejection(pod: core.Pod, others: Iterable[core.Pod], allocatable: Mapping[st
 
 
 def resize_refusal(pod: core.Pod, others: Iterable[core.Pod], allocatable: Mapping[str, str]) -> Refusal | None:
-    """Why the node cannot give a running pod the resources in its spec now, or None."""
+    """Why the node cannot allocate the resources in a running pod's spec now, or None."""
     if (refusal := rejection(pod, (), allocatable)) is not None:
         return Refusal("Infeasible", refusal.message)
     refusal = rejection(pod, others, allocatable)

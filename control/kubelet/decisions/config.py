@@ -61,7 +61,7 @@ class DNS:
 
 @dataclass(frozen=True)
 class Node:
-    """The facts about this node that go into containers."""
+    """The properties of this node that container configs depend on."""
 
     name: str
     ip: str = ""
@@ -72,7 +72,7 @@ class Node:
     """True if the node has only cgroup v2."""
     cgroup_root: str = "/"
     owner: str = ""
-    """This value marks this kubelet's pods on a runtime that others use, too."""
+    """This value marks this kubelet's pods on a shared runtime."""
     hugepages: tuple[str, ...] = ()
     """The sizes of huge pages that the node has, if cgroups can limit them."""
     dns: DNS = field(default_factory=DNS)
@@ -85,7 +85,7 @@ class Inputs:
     """The inputs that were prepared for one container before it is created.
 
     ``volumes`` maps volume names to host paths. ``subpaths`` maps the index of each volumeMount with a sub-path to the
-    host path where the sub-path is bind-mounted. ``mounts`` are further mounts (hosts file, termination log).
+    host path where the sub-path is bind-mounted. ``mounts`` are additional mounts (hosts file, termination log).
     """
 
     environment: Mapping[str, str | bytes]
@@ -147,15 +147,15 @@ def hostname_of(pod: core.Pod) -> str:
 
 def full_name_of(pod: core.Pod, domain: str) -> str:
     """The pod's own fully qualified name; "" without ``spec.subdomain``, or with ``spec.hostnameOverride``."""
-    name, where = pod.spec.subdomain, pod.metadata.namespace
-    return f"{hostname_of(pod)}.{name}.{where}.svc.{domain}" if name and not pod.spec.hostnameOverride else ""
+    name, namespace = pod.spec.subdomain, pod.metadata.namespace
+    return f"{hostname_of(pod)}.{name}.{namespace}.svc.{domain}" if name and not pod.spec.hostnameOverride else ""
 
 
 def kernel_hostname_of(pod: core.Pod, domain: str) -> str:
     """The hostname that the pod's processes see. Raises ConfigError if it is too long for the kernel."""
     name = (full_name_of(pod, domain) if pod.spec.setHostnameAsFQDN else "") or hostname_of(pod)
     if len(name) > FULL_MAX:
-        raise ConfigError(f"setHostnameAsFQDN: {name} has {len(name)} characters, and the kernel takes {FULL_MAX}")
+        raise ConfigError(f"setHostnameAsFQDN: {name} has {len(name)} characters, but the kernel allows {FULL_MAX}")
     return name
 
 
@@ -188,7 +188,7 @@ def sandbox_config(
 
 
 def _annotations_for_runtime(pod: core.Pod) -> dict[str, str]:
-    """The pod's annotations without those that control our runtime: a pod's author may not set them."""
+    """The pod's annotations without those that control knarr's runtime, which a pod's author must not set."""
     return {name: value for name, value in pod.metadata.annotations.items() if not name.startswith(ORDERS)}
 
 
@@ -295,14 +295,14 @@ def container_config(
     config.linux.resources.CopyFrom(qos.container_resources(pod, spec, node.memory_bytes))
     config.linux.resources.hugepage_limits.extend(hugepages.limits(pod, spec, node.hugepages))
     if node.unified_cgroups:
-        config.linux.resources.unified["memory.oom.group"] = "1"  # the OOM killer ends all processes or none
+        config.linux.resources.unified["memory.oom.group"] = "1"  # the OOM killer kills all processes or none
     config.linux.security_context.CopyFrom(_security(pod, spec, inputs.image_user, node))
     if inputs.target_id:
         config.linux.security_context.namespace_options.pid = cri.TARGET
         config.linux.security_context.namespace_options.target_id = inputs.target_id
     for name in inputs.devices:
         config.CDI_devices.add(name=name)
-    _plug(config, inputs.plugged)
+    _merge_device_config(config, inputs.plugged)
     if inputs.userns is not None:
         _map_ids(config, inputs.userns)
     if spec.lifecycle.stopSignal:
@@ -310,11 +310,11 @@ def container_config(
     return config
 
 
-def _plug(config: cri.ContainerConfig, plugged: cri.ContainerConfig) -> None:
-    """Add what device plugins give. The container's own variables, mounts and annotations have priority."""
-    names, paths = {each.key for each in config.envs}, {each.container_path for each in config.mounts}
-    config.envs.extend(each for each in plugged.envs if each.key not in names)
-    config.mounts.extend(each for each in plugged.mounts if each.container_path not in paths)
+def _merge_device_config(config: cri.ContainerConfig, plugged: cri.ContainerConfig) -> None:
+    """Add the settings from device plugins. The container's own variables, mounts and annotations take precedence."""
+    names, paths = {entry.key for entry in config.envs}, {entry.container_path for entry in config.mounts}
+    config.envs.extend(variable for variable in plugged.envs if variable.key not in names)
+    config.mounts.extend(mount for mount in plugged.mounts if mount.container_path not in paths)
     config.annotations.update({**plugged.annotations, **config.annotations})
     config.devices.extend(plugged.devices)
     config.CDI_devices.extend(plugged.CDI_devices)
@@ -334,10 +334,10 @@ def _bytes(value: str | bytes) -> bytes:
 
 def _annotations(pod: core.Pod, spec: core.Container, attempt: int, backoff_s: float, inputs: Inputs) -> dict[str, str]:
     limits = " ".join(map(str, qos.limits_of(spec, pod.spec.resources.limits)))
-    notes = {HASH: spec_hash(spec), RESTART_COUNT: str(attempt), BACKOFF: str(backoff_s), LIMITS: limits}
+    annotations = {HASH: spec_hash(spec), RESTART_COUNT: str(attempt), BACKOFF: str(backoff_s), LIMITS: limits}
     if inputs.cycle:
-        notes[CYCLE] = str(inputs.cycle)
-    return {**notes, MESSAGE_PATH: inputs.message_path} if inputs.message_path else notes
+        annotations[CYCLE] = str(inputs.cycle)
+    return {**annotations, MESSAGE_PATH: inputs.message_path} if inputs.message_path else annotations
 
 
 def subpath_of(mount: core.VolumeMount, environment: Mapping[str, str | bytes]) -> str:
@@ -365,10 +365,10 @@ def _mounts(pod: core.Pod, spec: core.Container, inputs: Inputs) -> Iterable[cri
         )
         yield result
         if _needs_real_path(pod, spec, mount, result.host_path):
-            twin = cri.Mount()
-            twin.CopyFrom(result)
-            twin.container_path = result.host_path
-            yield twin
+            duplicate = cri.Mount()
+            duplicate.CopyFrom(result)
+            duplicate.container_path = result.host_path
+            yield duplicate
     taken = {mount.mountPath for mount in spec.volumeMounts}
     yield from (mount for mount in inputs.mounts if mount.container_path not in taken)
 
@@ -434,8 +434,8 @@ def _security(
     profile = own.seccompProfile if own.HasField("seccompProfile") else shared.seccompProfile
     security.seccomp.CopyFrom(_profile(profile, cri.SecurityProfile.Unconfined, node.seccomp_root))
     _set_selinux_label(security, own.seLinuxOptions if own.HasField("seLinuxOptions") else shared.seLinuxOptions)
-    if (armor := _apparmor_profile(pod, spec)).type:
-        security.apparmor.CopyFrom(_profile(armor, cri.SecurityProfile.RuntimeDefault))
+    if (apparmor := _apparmor_profile(pod, spec)).type:
+        security.apparmor.CopyFrom(_profile(apparmor, cri.SecurityProfile.RuntimeDefault))
     if not own.privileged and own.procMount != "Unmasked":
         security.masked_paths.extend(DEFAULT_MASKED)
         security.readonly_paths.extend(DEFAULT_READONLY)

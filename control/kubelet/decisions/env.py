@@ -24,7 +24,7 @@ TokenKey = tuple[str, int]
 
 
 class ConfigError(Exception):
-    """The pod's spec refers to something that does not exist. A retry may find it (CreateContainerConfigError)."""
+    """The pod's spec refers to something that does not exist. A retry may succeed (CreateContainerConfigError)."""
 
 
 @dataclass
@@ -76,8 +76,8 @@ def expand(text: str, variables: Mapping[str, str | bytes]) -> str:
 def _env_from(namespace: str, source: core.EnvFromSource, sources: Sources) -> dict[str, str | bytes]:
     if source.HasField("configMapRef"):
         name, optional = source.configMapRef.localObjectReference.name, source.configMapRef.optional
-        holder = _needed(sources.config_maps, "configmap", name, optional)
-        data: dict[str, str | bytes] = dict(holder.data) if holder is not None else {}
+        config_map = _needed(sources.config_maps, "configmap", name, optional)
+        data: dict[str, str | bytes] = dict(config_map.data) if config_map is not None else {}
     else:
         name, optional = source.secretRef.localObjectReference.name, source.secretRef.optional
         secret = _needed(sources.secrets, "secret", name, optional)
@@ -97,9 +97,9 @@ def _value(
         return resource_value(pod, spec, source.resourceFieldRef, sources.allocatable)
     if source.HasField("configMapKeyRef"):
         ref = source.configMapKeyRef
-        holder = _needed(sources.config_maps, "configmap", ref.localObjectReference.name, ref.optional)
+        config_map = _needed(sources.config_maps, "configmap", ref.localObjectReference.name, ref.optional)
         return _key(
-            holder.data if holder is not None else {},
+            config_map.data if config_map is not None else {},
             ref.key,
             "ConfigMap",
             ref.localObjectReference.name,
@@ -119,7 +119,7 @@ def _value(
         )
     if source.HasField("fileKeyRef"):
         return _file_key(source.fileKeyRef, sources)
-    raise ConfigError(f"env {variable.name}: valueFrom names no source this kubelet knows")
+    raise ConfigError(f"env {variable.name}: valueFrom has no source that this kubelet supports")
 
 
 def _file_key(ref: core.FileKeySelector, sources: Sources) -> bytes | None:
@@ -183,10 +183,10 @@ def field_value(pod: core.Pod, path: str, sources: Sources) -> str:
 
 
 def _pairs(pairs: Mapping[str, str]) -> str:
-    return "\n".join(f'{key}="{_escaped(value)}"' for key, value in sorted(pairs.items()))
+    return "\n".join(f'{key}="{_escape(value)}"' for key, value in sorted(pairs.items()))
 
 
-def _escaped(value: str) -> str:
+def _escape(value: str) -> str:
     return value.replace("\\", "\\\\").replace('"', '\\"').replace("\n", "\\n")
 
 
@@ -209,8 +209,8 @@ def service_variables(namespace: str, services: Iterable[core.Service], enabled:
     result: dict[str, str] = {}
     for service in sorted(services, key=lambda s: s.metadata.name):
         master = service.metadata.namespace == "default" and service.metadata.name == "kubernetes"
-        ours = enabled and service.metadata.namespace == namespace
-        if service.spec.clusterIP not in ("", "None") and (master or ours):
+        is_linked = enabled and service.metadata.namespace == namespace
+        if service.spec.clusterIP not in ("", "None") and (master or is_linked):
             result.update(_variables_of(service))
     return result
 

@@ -1,4 +1,4 @@
-"""Manifests of drivers and plugins expect the kubelet's directory at ``/var/lib/kubelet``. Pure."""
+"""Maps paths under ``/var/lib/kubelet``, which the manifests of drivers and plugins expect, to the root dir. Pure."""
 
 from pathlib import Path
 

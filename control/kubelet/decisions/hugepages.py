@@ -1,4 +1,4 @@
-"""Huge pages: what the node has, the limits of containers, and volumes for them. Pure, but for the reading of /sys.
+"""Huge pages: the node's capacity, the limits of containers, and volumes on them. Pure, except for reading /sys.
 
 Source: Kubernetes' task "Manage HugePages"; the kernel's admin guide, hugetlbpage.
 """
@@ -14,13 +14,13 @@ PREFIX, MEDIUM = "hugepages-", "HugePages"
 
 
 class NoHugePages(ValueError):
-    """The pod does not say which huge pages a volume has."""
+    """The pod does not specify the huge page size of a volume."""
 
 
-def read_hugepages(place: Path = Path("/sys/kernel/mm/hugepages")) -> tuple[tuple[str, int], ...]:
-    """(size of a page, bytes reserved for such pages) for each size that the processor has."""
+def read_hugepages(directory: Path = Path("/sys/kernel/mm/hugepages")) -> tuple[tuple[str, int], ...]:
+    """(size of a page, bytes reserved for such pages) for each size that the CPU supports."""
     bytes_by_size = {}
-    for pages in place.glob("hugepages-*kB"):
+    for pages in directory.glob("hugepages-*kB"):
         size = int(pages.name.removeprefix("hugepages-").removesuffix("kB")) << 10
         bytes_by_size[size] = size * int((pages / "nr_hugepages").read_text())
     return tuple((quantity.format_value(size, "binary"), total) for size, total in sorted(bytes_by_size.items()))
@@ -29,10 +29,10 @@ def read_hugepages(place: Path = Path("/sys/kernel/mm/hugepages")) -> tuple[tupl
 def limits(pod: core.Pod, spec: core.Container | None, sizes: tuple[str, ...]) -> list[cri.HugepageLimit]:
     """The limits of a container, or with None of the pod, for pages of each of ``sizes``: 0 unless either has one."""
     amounts = {**pod.spec.resources.limits, **(spec.resources.limits if spec is not None else {})}
-    asked = {name.removeprefix(PREFIX): amounts[name].string for name in amounts if name.startswith(PREFIX)}
+    requested = {name.removeprefix(PREFIX): amounts[name].string for name in amounts if name.startswith(PREFIX)}
     return [
-        cri.HugepageLimit(page_size=cgroup_size(size), limit=quantity.whole(asked.get(size, "0")))
-        for size in dict.fromkeys([*sizes, *asked])
+        cri.HugepageLimit(page_size=cgroup_size(size), limit=quantity.whole(requested.get(size, "0")))
+        for size in dict.fromkeys([*sizes, *requested])
     ]
 
 
@@ -44,22 +44,22 @@ def cgroup_size(size: str) -> str:
 def page_bytes(pod: core.Pod, medium: str) -> int:
     """The size of the pages of an emptyDir on huge pages. Raises NoHugePages.
 
-    The medium ``HugePages`` stands for the only size that the pod's containers ask for.
+    The medium ``HugePages`` stands for the only size that the pod's containers request.
     """
     specs: tuple[core.PodSpec | core.Container, ...] = (pod.spec, *pod.spec.initContainers, *pod.spec.containers)
-    asked = {name for spec in specs for name in spec.resources.limits if name.startswith(PREFIX)}
+    requested = {name for spec in specs for name in spec.resources.limits if name.startswith(PREFIX)}
     if medium != MEDIUM:
         size = medium.removeprefix(f"{MEDIUM}-")
-        if PREFIX + size not in asked:
-            raise NoHugePages(f"medium {medium} needs a container that asks for {PREFIX}{size}")
+        if PREFIX + size not in requested:
+            raise NoHugePages(f"medium {medium} needs a container that requests {PREFIX}{size}")
         return quantity.whole(size)
-    if len(asked) != 1:
-        which = "none" if not asked else ", ".join(sorted(asked))
-        raise NoHugePages(f"medium HugePages needs containers that ask for one size of pages; they ask for {which}")
-    return quantity.whole(asked.pop().removeprefix(PREFIX))
+    if len(requested) != 1:
+        which = "none" if not requested else ", ".join(sorted(requested))
+        raise NoHugePages(f"medium HugePages needs containers that request one page size; they request {which}")
+    return quantity.whole(requested.pop().removeprefix(PREFIX))
 
 
 def limits_hugepages(root: Path = Path("/sys/fs/cgroup")) -> bool:
-    """Whether this machine has a cgroup hierarchy that limits huge pages."""
+    """Whether this host has a cgroup hierarchy that limits huge pages."""
     files = (root / "cgroup.controllers", root / "unified/cgroup.controllers")
     return (root / "hugetlb").is_dir() or any("hugetlb" in file.read_text() for file in files if file.exists())

@@ -1,6 +1,6 @@
-"""The kubelet's decisions: computes the next CRI actions from a pod and its state in the runtime. Pure.
+"""The pod planner: computes the next CRI actions from a pod and its state in the runtime. Pure.
 
-``plan_pod`` is level-triggered: it depends only on the current state, keeps no memory and may be called at any time.
+``plan_pod`` is level-triggered: it depends only on the current state, is stateless and may be called at any time.
 The worker executes the actions and calls it again.
 
 The order is that of Kubernetes' pod lifecycle: the sandbox, the init containers one after the other, then all
@@ -81,11 +81,11 @@ class Eviction:
 
 @dataclass(frozen=True)
 class View:
-    """The kubelet's facts about a pod in addition to the runtime's state.
+    """What the kubelet knows about a pod in addition to the runtime's state.
 
     ``probes`` are by container id, ``failures`` by container name ("" is the sandbox). ``discard``: disk space is
-    scarce, so remove the logs and files of a finished pod. ``kept``: how many ended instances of a container are kept
-    beside the newest one, for their logs and lastState (-1: all); ``kept_s``: for how many seconds at least.
+    low, so remove the logs and files of a finished pod. ``kept``: how many exited instances of a container are kept
+    besides the newest one, for their logs and lastState (-1: all); ``kept_s``: for how many seconds at least.
     """
 
     probes: Mapping[str, Probed] = field(default_factory=dict)
@@ -93,9 +93,9 @@ class View:
     eviction: Eviction | None = None
     discard: bool = False
     refusal: Refusal | None = None
-    """Why the node does not give the pod the resources in its spec."""
+    """Why the node does not allocate the resources in the pod's spec."""
     resize_error: str = ""
-    """Why the runtime did not."""
+    """Why the runtime failed to resize the pod."""
     resized: Mapping[str, Limits] = field(default_factory=dict)
     """The limits of containers that were resized since the kubelet started, by container id."""
     pod_limits: Limits | None = None
@@ -125,7 +125,7 @@ def plan_pod(pod: core.Pod | None, runtime: PodRuntime, view: View, now: float) 
     if pod.metadata.HasField("deletionTimestamp"):
         return _plan_deletion(pod, runtime, now)
     if over(pod) or deadline_passed(pod, now) or view.eviction is not None:
-        return _plan_rest(pod, runtime, view)
+        return _plan_termination(pod, runtime, view)
     return _Planner(pod, runtime, view, now).plan()
 
 
@@ -135,7 +135,7 @@ def over(pod: core.Pod) -> bool:
 
 
 def keeps_nothing(pod: core.Pod, view: View) -> bool:
-    """True if the pod's logs and files are to be removed as soon as it has ended: it was evicted, or disk is scarce."""
+    """True if the pod's logs and files are to be removed as soon as it terminates: it was evicted, or disk is low."""
     evicted = view.eviction is not None or (over(pod) and pod.status.reason == EVICTED)
     return evicted or (over(pod) and view.discard)
 
@@ -158,10 +158,10 @@ def grace_of(pod: core.Pod) -> int:
 def _plan_deletion(pod: core.Pod, runtime: PodRuntime, now: float) -> Plan:
     """Stop within the rest of the grace period. It counts from the deletion: a kubelet restart does not extend it."""
     total = pod.metadata.deletionGracePeriodSeconds
-    left = math.ceil(pod.metadata.deletionTimestamp.seconds + 1 - now)
+    remaining = math.ceil(pod.metadata.deletionTimestamp.seconds + 1 - now)
     if runtime.empty:
         return Plan((FinishPod(),))
-    return _plan_removal(runtime, max(min(total, left), 0 if total == 0 else 1), order=total, pod=pod)
+    return _plan_removal(runtime, max(min(total, remaining), 0 if total == 0 else 1), order=total, pod=pod)
 
 
 def _stop_all(pod: core.Pod | None, runtime: PodRuntime, grace_s: int, order: int = -1) -> tuple[StopContainer, ...]:
@@ -186,8 +186,8 @@ def _plan_removal(runtime: PodRuntime, grace_s: int, order: int = 0, pod: core.P
     return Plan(tuple(RemoveSandbox(sandbox.id) for sandbox in runtime.sandboxes))
 
 
-def _plan_rest(pod: core.Pod, runtime: PodRuntime, view: View) -> Plan:
-    """Stop the containers and sandbox of a finished pod. Keep them for their logs, unless ``keeps_nothing``."""
+def _plan_termination(pod: core.Pod, runtime: PodRuntime, view: View) -> Plan:
+    """Stop the containers and sandbox of a finished pod. Keep them for their logs, unless ``should_discard``."""
     grace_s = grace_of(pod) if view.eviction is None else view.eviction.grace_s
     if stops := _stop_all(pod, runtime, grace_s):
         return Plan(stops)
@@ -208,7 +208,7 @@ class _Planner:
 
     def plan(self) -> Plan:
         if self.restarts.pod_finished():
-            return _plan_rest(self.pod, self.runtime, self.view)
+            return _plan_termination(self.pod, self.runtime, self.view)
         if self.pod.spec.HasField("activeDeadlineSeconds") and self.pod.status.HasField("startTime"):
             self.wakes.append(self.pod.status.startTime.seconds + self.pod.spec.activeDeadlineSeconds)
         if self.runtime.sandbox is None:
@@ -217,16 +217,16 @@ class _Planner:
             if self.is_resizing_pod:
                 self.actions.append(ResizePod(self.runtime.sandbox.id, pod_limits_of(self.pod)))
             self._add_ephemeral()
-            if self._previous_cycle_ended() and self._initialised():
+            if self._previous_cycle_ended() and self._advance_init():
                 for spec in self.pod.spec.containers:
                     self._advance(spec)
-        self._forget_old_instances()
+        self._remove_old_instances()
         return Plan(tuple(self.actions), min(self.wakes, default=None))
 
     def _plan_sandbox(self) -> None:
         first = self.pod.spec.initContainers[:1] or self.pod.spec.containers
-        self.actions += [PullImage(spec.name) for spec in first if not self._held_back(spec.name)]
-        if not self._held_back(""):
+        self.actions += [PullImage(spec.name) for spec in first if not self._is_backing_off(spec.name)]
+        if not self._is_backing_off(""):
             old = self.runtime.sandboxes
             attempt = old[0].attempt + 1 if old else 0
             self.actions.append(RunSandbox(attempt, tuple(sandbox.id for sandbox in old)))
@@ -255,7 +255,7 @@ class _Planner:
         container = self.runtime.in_sandbox(name)
         return None if container is None or self.restarts.is_superseded(container) else container
 
-    def _initialised(self) -> bool:
+    def _advance_init(self) -> bool:
         """Advance the init containers; True if the regular containers may run."""
         started = any(self._current(spec.name) for spec in self.pod.spec.containers)
         for spec in self.pod.spec.initContainers:
@@ -318,8 +318,8 @@ class _Planner:
 
     def _start(self, spec: core.Container, attempt: int, backoff_s: float, created: str = "") -> None:
         if self.is_resizing_pod and not self.view.resize_error:
-            return  # cgroup v1 refuses a CPU quota above that of the pod
-        if (sandbox := self.runtime.sandbox) is not None and not self._held_back(spec.name):
+            return  # cgroup v1 rejects a CPU quota above that of the pod
+        if (sandbox := self.runtime.sandbox) is not None and not self._is_backing_off(spec.name):
             self.actions.append(StartContainer(spec.name, attempt, sandbox.id, backoff_s, created, self.restarts.cycle))
 
     def _replace(self, container: Container, reason: str) -> None:
@@ -329,14 +329,14 @@ class _Planner:
         chosen = grace_of(self.pod) if grace_s is None else grace_s
         self.actions.append(StopContainer(container.id, container.name, chosen, reason))
 
-    def _held_back(self, name: str) -> bool:
+    def _is_backing_off(self, name: str) -> bool:
         failure = self.view.failures.get(name)
         if failure is None or failure.retry_at <= self.now:
             return False
         self.wakes.append(failure.retry_at)
         return True
 
-    def _forget_old_instances(self) -> None:
+    def _remove_old_instances(self) -> None:
         names = {container.name for container in self.runtime.containers}
         for name in sorted(names) if self.view.kept >= 0 else ():
             stale = [c for c in self.runtime.instances(name)[1 + self.view.kept :] if not c.running]

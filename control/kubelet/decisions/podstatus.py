@@ -54,7 +54,7 @@ class _Status:
             status.hostIPs.add(ip=self.host_ip)
         self._addresses(status)
         status.startTime.CopyFrom(self.old.startTime if self.old.HasField("startTime") else time_of(self.now))
-        if not self._was_kept_out():
+        if not self._was_rejected():
             self._containers(status)
             self._pod_resources(status)
         self._phase(status)
@@ -76,7 +76,7 @@ class _Status:
         )
 
     def _pod_resources(self, status: core.PodStatus) -> None:
-        """Report the requests that the node has granted to the pod as a whole, and the resources that are in effect."""
+        """Report the requests that the node has allocated to the whole pod, and the resources that are in effect."""
         is_refused = self.view.refusal is not None
         allocated = self.old.allocatedResources if is_refused else quantities(pod_requests(self.pod))
         for name, amount in allocated.items():
@@ -88,11 +88,11 @@ class _Status:
     def _is_resizing(self) -> bool:
         specs = (*self.pod.spec.initContainers, *self.pod.spec.containers)
         instances = ((spec, self.runtime.newest(spec.name)) for spec in specs)
-        if any(newest is not None and not self._has_its_limits(spec, newest) for spec, newest in instances):
+        if any(newest is not None and not self._has_desired_limits(spec, newest) for spec, newest in instances):
             return True
         return not self.is_ending and pod_needs_resize(self.pod, self.runtime, self.view.pod_limits)
 
-    def _was_kept_out(self) -> bool:
+    def _was_rejected(self) -> bool:
         """True if the pod was evicted or rejected before any container ran: it then has no container statuses."""
         reported = (*self.old.initContainerStatuses, *self.old.containerStatuses)
         rejected = self.old.phase == "Failed" and not reported
@@ -135,7 +135,7 @@ class _Status:
         old = next((entry for entry in reported if entry.name == spec.name), None)
         instances = started_instances(self.runtime, spec.name)
         if not instances:
-            return self._unseen(spec, old)
+            return self._absent_container(spec, old)
         newest, before = instances[0], instances[1] if len(instances) > 1 else None
         probed = self.view.probed(newest)
         status = core.ContainerStatus(
@@ -160,16 +160,16 @@ class _Status:
     def _resources(
         self, spec: core.Container, newest: Container, old: core.ContainerStatus | None, status: core.ContainerStatus
     ) -> None:
-        """Report the resources that the container got, and which of its requests the node has granted."""
+        """Report the container's actual resources, and the requests that the node has allocated."""
         before = old if old is not None and old.HasField("resources") else None
         is_refused = before is not None and self.view.refusal is not None
         requests = before.allocatedResources if before is not None and is_refused else spec.resources.requests
         for name, amount in requests.items():
             status.allocatedResources[name].CopyFrom(amount)
-        is_done = not is_refused and self._has_its_limits(spec, newest)
+        is_done = not is_refused and self._has_desired_limits(spec, newest)
         status.resources.CopyFrom(spec.resources if before is None or is_done else before.resources)
 
-    def _has_its_limits(self, spec: core.Container, container: Container) -> bool:
+    def _has_desired_limits(self, spec: core.Container, container: Container) -> bool:
         limits = applied(self.pod, spec, container, self.view.resized)
         return not container.running or in_effect(self.pod, spec, limits)
 
@@ -181,7 +181,7 @@ class _Status:
             return newest.succeeded
         return newest.running and probed.started and probed.ready
 
-    def _unseen(self, spec: core.Container, old: core.ContainerStatus | None) -> core.ContainerStatus:
+    def _absent_container(self, spec: core.Container, old: core.ContainerStatus | None) -> core.ContainerStatus:
         """The status of a container that is not in the runtime: not created yet, or removed since the last report."""
         status = core.ContainerStatus(
             name=spec.name, restartCount=0, image=spec.image, imageID="", ready=False, started=False
@@ -235,14 +235,14 @@ class _Status:
 
     def _terminated(self, container: Container) -> core.ContainerStateTerminated:
         reason = container.reason or ("Completed" if container.exit_code == 0 else "Error")
-        ended = core.ContainerStateTerminated(
+        terminated = core.ContainerStateTerminated(
             exitCode=container.exit_code, reason=reason, containerID=self._container_id(container)
         )
         if container.message:
-            ended.message = container.message
-        ended.startedAt.CopyFrom(time_of(container.started_s))
-        ended.finishedAt.CopyFrom(time_of(container.finished_s))
-        return ended
+            terminated.message = container.message
+        terminated.startedAt.CopyFrom(time_of(container.started_s))
+        terminated.finishedAt.CopyFrom(time_of(container.finished_s))
+        return terminated
 
     def _container_id(self, container: Container) -> str:
         return f"{self.runtime_name}://{container.id}"
@@ -254,27 +254,27 @@ class _Status:
             type="PodReadyToStartContainers",
             status=_bool(sandbox is not None and bool(sandbox.ips or self.pod.spec.hostNetwork)),
         )
-        initialised = self._initialised(status)
+        initialized = self._initialized(status)
         ready = self._containers_ready(status)
         pod_ready = core.PodCondition()
         pod_ready.CopyFrom(ready)
         pod_ready.type = "Ready"
         self._readiness_gates(pod_ready)
-        for condition in (network, initialised, pod_ready, ready, scheduled):
-            status.conditions.append(self._stamped(condition))
+        for condition in (network, initialized, pod_ready, ready, scheduled):
+            status.conditions.append(self._stamp(condition))
         if (resize := self._resize()) is not None:
-            status.conditions.append(self._stamped(resize))
+            status.conditions.append(self._stamp(resize))
         if can_restart_all(self.pod.spec):
-            status.conditions.append(self._stamped(self._restarting(status)))
+            status.conditions.append(self._stamp(self._restarting(status)))
         others = [c for c in self.old.conditions if c.type not in OWNED_CONDITIONS]
         if self.view.eviction is not None and self.view.eviction.is_disruption:
             target = core.PodCondition(type="DisruptionTarget", status="True", reason="TerminationByKubelet")
             target.message = self.view.eviction.message
             others = [c for c in others if c.type != target.type]
-            others.append(self._stamped(target))
+            others.append(self._stamp(target))
         status.conditions.extend(others)
 
-    def _stamped(self, condition: core.PodCondition) -> core.PodCondition:
+    def _stamp(self, condition: core.PodCondition) -> core.PodCondition:
         if self.pod.metadata.HasField("generation"):
             condition.observedGeneration = self.pod.metadata.generation
         return stamped(condition, self.old.conditions, self.now)
@@ -303,7 +303,7 @@ class _Status:
             condition.reason, condition.message = "Error", self.view.resize_error
         return condition
 
-    def _initialised(self, status: core.PodStatus) -> core.PodCondition:
+    def _initialized(self, status: core.PodStatus) -> core.PodCondition:
         done = core.PodCondition(type="Initialized", status="True")
         if status.phase == "Succeeded":
             done.reason = "PodCompleted"
@@ -328,9 +328,9 @@ class _Status:
         return condition
 
     def _readiness_gates(self, ready: core.PodCondition) -> None:
-        held = {condition.type: condition.status for condition in self.old.conditions}
+        statuses = {condition.type: condition.status for condition in self.old.conditions}
         open_gates = [
-            gate.conditionType for gate in self.pod.spec.readinessGates if held.get(gate.conditionType) != "True"
+            gate.conditionType for gate in self.pod.spec.readinessGates if statuses.get(gate.conditionType) != "True"
         ]
         if ready.status == "True" and open_gates:
             ready.status, ready.reason = "False", "ReadinessGatesNotReady"
@@ -356,12 +356,12 @@ def phase(pod: core.Pod, runtime: PodRuntime, restarts: Restarts) -> str:
     regular = [latest(runtime, spec.name) for spec in pod.spec.containers]
     if any(container is None for container in regular):
         return "Running" if pod.status.phase == "Running" else "Pending"
-    ended = [container for container in regular if container is not None and container.over]
+    exited = [container for container in regular if container is not None and container.over]
     # Once the pod is being deleted, a container's own policy restarts nothing; a Job waits for the final phase.
     is_last_run = pod.metadata.HasField("deletionTimestamp") and pod.spec.restartPolicy == "Never"
-    if len(ended) < len(regular) or not (is_last_run or restarts.pod_finished()):
+    if len(exited) < len(regular) or not (is_last_run or restarts.pod_finished()):
         return "Running"
-    return "Succeeded" if all(container.succeeded for container in ended) else "Failed"
+    return "Succeeded" if all(container.succeeded for container in exited) else "Failed"
 
 
 def waiting_of(failure: Failure, image: str, now: float) -> core.ContainerStateWaiting:

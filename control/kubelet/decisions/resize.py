@@ -1,7 +1,7 @@
 """In-place resize: new requests and limits for a running pod and its containers. Pure.
 
-The pod's status has the resources that its containers got, so that a restarted kubelet knows what is left to do. What
-the node cannot give stays in the spec as a wish.
+The pod's status records the actual resources of its containers, so that a restarted kubelet knows what is left to do.
+Resources that the node cannot allocate remain only in the spec, as the desired state.
 """
 
 from collections.abc import Mapping
@@ -26,10 +26,10 @@ class Refusal(NamedTuple):
 
 
 def applied(pod: core.Pod, spec: core.Container, container: Container, resized: Mapping[str, Limits]) -> Limits | None:
-    """The limits that the kubelet gave a container with its last resize, or else when it created the container.
+    """The limits that the kubelet set for a container in its last resize, or else when it created the container.
 
-    The runtime may tell others, since its plugins can change them. ``resized``: the resizes since the kubelet started,
-    by container id.
+    The runtime may report different ones, since its plugins can change them. ``resized``: the resizes since the kubelet
+    started, by container id.
     """
     if container.id in resized:
         return resized[container.id]
@@ -54,7 +54,7 @@ def in_effect(pod: core.Pod, spec: core.Container, limits: Limits | None) -> boo
 
 
 def needs_restart(pod: core.Pod, spec: core.Container, limits: Limits | None) -> bool:
-    """Whether the container has to be restarted for its new resources, as its resizePolicy says."""
+    """Whether the container's resizePolicy requires a restart for its new resources."""
     return bool(_changed(pod, spec, limits) & _restarting_resources(spec))
 
 
@@ -70,9 +70,9 @@ def _changed(pod: core.Pod, spec: core.Container, limits: Limits | None) -> set[
 
 
 def pod_needs_resize(pod: core.Pod, runtime: PodRuntime, limits: Limits | None) -> bool:
-    """Whether the cgroup of a pod with pod-level resources needs other limits than it got with its first container.
+    """Whether the cgroup of a pod with pod-level resources needs different limits than at its first container's start.
 
-    ``limits``: what the cgroup was last given; None if that was before the kubelet started.
+    ``limits``: the limits that were last set; None if that was before the kubelet started.
     """
     if not has_pod_level(pod) or not runtime.has_started_containers:
         return False
@@ -96,7 +96,7 @@ def quantities(values: Amounts) -> dict[str, Quantity]:
 
 
 def grows(pod: core.Pod) -> bool:
-    """Whether the pod or one of its containers requests more than its status says it got."""
+    """Whether the pod or one of its containers requests more than is allocated according to its status."""
     if has_pod_level(pod) and pod.status.allocatedResources:
         requested, allocated = pod_requests(pod), amounts(pod.status.allocatedResources)
         if any(requested.get(name, 0) > allocated.get(name, 0) for name in qos.COMPUTE):
@@ -104,14 +104,14 @@ def grows(pod: core.Pod) -> bool:
     for spec in (*pod.spec.initContainers, *pod.spec.containers):
         status = _status(pod, spec.name)
         if status is not None and status.HasField("resources"):
-            wanted, got = amounts(spec.resources.requests), amounts(status.allocatedResources)
-            if any(wanted.get(name, 0) > got.get(name, 0) for name in qos.COMPUTE):
+            requests, granted = amounts(spec.resources.requests), amounts(status.allocatedResources)
+            if any(requests.get(name, 0) > granted.get(name, 0) for name in qos.COMPUTE):
                 return True
     return False
 
 
 def allotted(pod: core.Pod, spec: core.Container) -> core.Container:
-    """``spec`` with the resources that the container got, for a start while its resize is refused."""
+    """``spec`` with the container's actual resources, for a start while its resize is pending."""
     status = _status(pod, spec.name)
     if status is None or not status.HasField("resources"):
         return spec
@@ -122,7 +122,7 @@ def allotted(pod: core.Pod, spec: core.Container) -> core.Container:
 
 
 def allotted_pod(pod: core.Pod) -> core.Pod:
-    """``pod`` with the pod-level resources that it got, for a start while its resize is refused."""
+    """``pod`` with its actual pod-level resources, for a start while its resize is pending."""
     if not has_pod_level(pod) or not pod.status.HasField("resources"):
         return pod
     result: core.Pod = meta.copy_of(pod)

@@ -29,7 +29,7 @@ CYCLE_MIN_S = 1.0
 
 
 def is_sidecar(spec: core.Container) -> bool:
-    """True for an init container that keeps running beside the others."""
+    """True for an init container that keeps running alongside the others."""
     return spec.restartPolicy == "Always"
 
 
@@ -69,7 +69,7 @@ class Restarts:
         return any(c is not None and not c.succeeded and self.is_final(spec, c) for spec, c in last)
 
     def pod_finished(self) -> bool:
-        """Whether all regular containers have exited for good, or an init container has failed for good."""
+        """Whether all regular containers have exited and will not restart, or an init container has finally failed."""
         regular = self._pod.spec.containers
         return self.init_failed() or all(self.is_final(spec, self._runtime.newest(spec.name)) for spec in regular)
 

@@ -24,7 +24,7 @@ BACKOFF = "knarr.dev/restart-backoff-seconds"
 LIMITS = "knarr.dev/limits"
 CYCLE = "knarr.dev/restart-cycle"
 OWNER = "knarr.dev/kubelet"
-"""This key names a pod's kubelet, by the kubelet's cgroup root, on a runtime that has pods of others, too."""
+"""The annotation that identifies a pod's kubelet, by the kubelet's cgroup root, on a shared runtime."""
 
 NS = 1_000_000_000
 
@@ -69,7 +69,7 @@ class Container:
     log_path: str = ""
     message_path: str = ""
     limits: Limits | None = None
-    """Those at its creation; None for a container of an earlier version."""
+    """The limits at its creation; None for a container that an earlier version created."""
     cycle: int = 0
     """How often all containers of the pod had been restarted together when it was created."""
 
@@ -80,7 +80,7 @@ class Container:
 
     @property
     def over(self) -> bool:
-        """True if it will never run again. A container in state UNKNOWN counts as over."""
+        """True if it will never run again. That includes a container in state UNKNOWN."""
         return self.state in (State.EXITED, State.UNKNOWN)
 
     @property
@@ -154,7 +154,7 @@ def sandbox_of(item: cri.PodSandbox, status: cri.PodSandboxStatus | None) -> San
 
 def container_of(item: cri.Container, status: cri.ContainerStatus) -> Container:
     """Build a container from its list item and its status: only the list item has the sandbox's id."""
-    notes = status.annotations
+    annotations = status.annotations
     return Container(
         id=status.id,
         name=status.metadata.name,
@@ -170,12 +170,12 @@ def container_of(item: cri.Container, status: cri.ContainerStatus) -> Container:
         image=status.image.image,
         image_id=status.image_id or item.image_id,
         image_ref=status.image_ref,
-        spec_hash=notes.get(HASH, ""),
-        backoff_s=float(notes.get(BACKOFF, "0")),
+        spec_hash=annotations.get(HASH, ""),
+        backoff_s=float(annotations.get(BACKOFF, "0")),
         log_path=status.log_path,
-        message_path=notes.get(MESSAGE_PATH, ""),
-        limits=Limits(*map(int, notes[LIMITS].split())) if LIMITS in notes else None,
-        cycle=int(notes.get(CYCLE, "0")),
+        message_path=annotations.get(MESSAGE_PATH, ""),
+        limits=Limits(*map(int, annotations[LIMITS].split())) if LIMITS in annotations else None,
+        cycle=int(annotations.get(CYCLE, "0")),
     )
 
 

@@ -1,1 +1,1 @@
-"""Keeps a node healthy over weeks: log rotation, image garbage collection, and eviction under resource pressure."""
+"""Node housekeeping: image garbage collection, eviction under resource pressure, and the loop that runs them."""

@@ -1,7 +1,7 @@
-"""Selects the images to remove when their disk fills up. Pure; the rules are the Kubernetes kubelet's.
+"""The image garbage collection policy: selects the images to remove. Pure; the rules are the Kubernetes kubelet's.
 
-An image stays if a container uses it, even an ended one, or if the runtime pins it. ``cri_runtime`` pins images with a
-name that no registry gave them: a built or loaded image may be the only copy.
+An image stays if a container uses it, even an exited one, or if the runtime pins it. ``cri_runtime`` pins images with a
+name that did not come from a registry, because a built or loaded image may be the only copy.
 """
 
 from collections.abc import Collection, Iterable, Mapping
@@ -63,10 +63,10 @@ def free_wanted(policy: ImagePolicy, level: Level) -> int:
     """How many bytes must be free after the collection; 0 if no collection is due."""
     if policy.high_percent >= 100 or used_percent(level) < policy.high_percent:
         return 0
-    wanted = level.capacity * (100 - policy.low_percent) // 100
+    target = level.capacity * (100 - policy.low_percent) // 100
     if not policy.spare_bytes:
-        return wanted
-    return min(wanted, 2 * policy.spare_bytes) if level.available < policy.spare_bytes else 0
+        return target
+    return min(target, 2 * policy.spare_bytes) if level.available < policy.spare_bytes else 0
 
 
 def shortage_message(level: Level, freed_bytes: int) -> str:

@@ -1,4 +1,4 @@
-"""Removes unused images when their disk fills up. ``collection`` decides which ones."""
+"""The image garbage collector: removes unused images when their disk fills up. ``collection.py`` selects them."""
 
 import asyncio
 import logging
@@ -36,8 +36,8 @@ class Collector:
     ) -> None:
         self._runtime, self._gauge, self._policy, self._warn, self._now = runtime, gauge, policy, warn, now
         self._records: dict[str, Record] = {}
-        self._began = now()
-        self._working = asyncio.Lock()
+        self._started_at = now()
+        self._lock = asyncio.Lock()
 
     async def run(self) -> None:
         """Collect until cancelled."""
@@ -49,26 +49,26 @@ class Collector:
             await asyncio.sleep(EVERY_S)
 
     async def collect(self) -> None:
-        """Remove images that were unused for too long, then more if the disk is too full. Raises RuntimeFailed."""
-        async with self._working:
+        """Remove images that were unused for too long, then more if the disk is too full. Raises RuntimeCallError."""
+        async with self._lock:
             await self._gauge.find_images()
             unused = await self._candidates()
-            for image in outdated(self._records, unused, self._policy, self._now(), self._began):
-                await self._remove(image, "nobody used it for too long")
+            for image in outdated(self._records, unused, self._policy, self._now(), self._started_at):
+                await self._remove(image, "it was unused for too long")
                 unused.remove(image)
             level = self._gauge.images
-            if level is None or not (wanted := free_wanted(self._policy, level)):
+            if level is None or not (target := free_wanted(self._policy, level)):
                 return
-            freed = await self._free(unused, wanted)
+            freed = await self._free(unused, target)
             after = self._gauge.images
-            if after is not None and after.available < wanted:
+            if after is not None and after.available < target:
                 self._warn("FreeDiskSpaceFailed", shortage_message(level, freed))
 
     async def remove_unused(self) -> None:
-        """Remove every image that may be removed, because the disk is short of space. Raises RuntimeFailed."""
-        async with self._working:
+        """Remove every image that may be removed, because disk space is low. Raises RuntimeCallError."""
+        async with self._lock:
             for image in await self._candidates():
-                await self._remove(image, "the disk is short of space")
+                await self._remove(image, "disk space is low")
 
     async def _candidates(self) -> list[Stored]:
         """The images that may be removed. Every container counts as a user, whether or not it runs or is in a pod."""
@@ -77,31 +77,36 @@ class Collector:
             self._runtime.call("ListContainers", cri.ListContainersRequest()),
         )
         stored = [
-            Stored(each.id, each.size, each.pinned, (*each.repo_tags, *each.repo_digests)) for each in images.images
+            Stored(image.id, image.size, image.pinned, (*image.repo_tags, *image.repo_digests))
+            for image in images.images
         ]
-        used = {ref for each in containers.containers for ref in (each.image_id, each.image_ref, each.image.image)}
+        used = {
+            ref
+            for container in containers.containers
+            for ref in (container.image_id, container.image_ref, container.image.image)
+        }
         used = {image.id for image in stored if used & {image.id, *image.names}}
         now = self._now()
         self._records = look(self._records, stored, used, now)
         return candidates(self._records, stored, used, self._policy, now)
 
-    async def _free(self, removable: list[Stored], wanted: int) -> int:
-        """Remove images one by one until ``wanted`` bytes are free; returns how many bytes were freed."""
+    async def _free(self, removable: list[Stored], target: int) -> int:
+        """Remove images one by one until ``target`` bytes are free; returns how many bytes were freed."""
         before = level.available if (level := self._gauge.images) is not None else 0
         for image in removable:
-            if (level := self._gauge.images) is None or level.available >= wanted:
+            if (level := self._gauge.images) is None or level.available >= target:
                 break
             await self._remove(image, "the disk is too full")
         return max((level.available if (level := self._gauge.images) is not None else 0) - before, 0)
 
     async def _remove(self, image: Stored, reason: str) -> None:
         """Remove one image. If the runtime refuses, log that: other images and evictions must not wait for this one."""
-        facts = {"image": next(iter(image.names), image.id), "size_bytes": image.size_bytes, "reason": reason}
-        log.info("removing image", extra=facts)
+        fields = {"image": next(iter(image.names), image.id), "size_bytes": image.size_bytes, "reason": reason}
+        log.info("removing image", extra=fields)
         request = cri.RemoveImageRequest(image=cri.ImageSpec(image=image.id))
         try:
             await self._runtime.call("RemoveImage", request)
         except RuntimeFailed as err:
             if err.unavailable:
                 raise
-            log.warning("cannot remove image", extra={**facts, "cause": str(err)})
+            log.warning("cannot remove image", extra={**fields, "cause": str(err)})

@@ -1,7 +1,7 @@
-"""Watches free memory, disk space, inodes and process ids, and reclaims them if a threshold is met.
+"""The eviction manager: monitors free memory, disk space, inodes and process ids, and reclaims them at a threshold.
 
-The order is the Kubernetes kubelet's: first remove ended pods and unused images, then evict one pod at a time. Pods
-that exceed their own limits of local storage are always evicted, however much the node has left.
+The order is the Kubernetes kubelet's: first remove terminated pods and unused images, then evict one pod at a time.
+Pods that exceed their own limits of local storage are always evicted, regardless of the node's free resources.
 """
 
 import asyncio
@@ -32,7 +32,7 @@ log = logging.getLogger(__name__)
 EVERY_S = 10.0
 """Interval between two checks, seconds."""
 CLEANUP_S = 30.0
-"""How long to wait for an evicted pod to end before the next check, seconds."""
+"""How long to wait for an evicted pod to terminate before the next check, seconds."""
 LIMITS_SHARE = 20
 """Checking pods' storage limits takes at most 1/20 of the time."""
 
@@ -71,10 +71,10 @@ class Evictor:
             if evicted is None:
                 await asyncio.sleep(EVERY_S)
             else:
-                await _emptied([evicted])
+                await _wait_for_cleanup([evicted])
 
     async def look(self) -> PodWorker | None:
-        """Check once and relieve the most urgent shortage; returns the pod that was evicted. Raises RuntimeFailed."""
+        """Check once and relieve the most urgent shortage; returns the evicted pod. Raises RuntimeCallError."""
         await self._gauge.find_images()
         levels = await asyncio.to_thread(self._gauge.read)
         verdict = judge(self._policy, levels, self._state, time.time())
@@ -96,15 +96,15 @@ class Evictor:
         return await self._evict(threshold, levels)
 
     async def _reclaim(self, threshold: Threshold) -> bool:
-        """Remove ended pods and unused images; True if that was enough. Only the images' disk gains space this way."""
+        """Remove terminated pods and unused images; True if that was enough. This only frees space on imagefs."""
         if SIGNALS[threshold.signal].condition != DISK:
             return False
         if threshold.signal.startswith("nodefs") and self._gauge.has_image_disk:
             return False
-        ended = [worker for worker in self._workers.values() if worker.is_over and not worker.emptied.is_set()]
-        for worker in ended:
+        terminated = [worker for worker in self._workers.values() if worker.is_over and not worker.emptied.is_set()]
+        for worker in terminated:
             worker.discard()
-        await _emptied(ended)
+        await _wait_for_cleanup(terminated)
         await self._collector.remove_unused()
         levels = await asyncio.to_thread(self._gauge.read)
         return not met(self._policy.thresholds, levels, relieved=True)
@@ -112,14 +112,14 @@ class Evictor:
     async def _evict(self, threshold: Threshold, levels: Levels) -> PodWorker | None:
         active = [worker for worker in self._workers.values() if worker.is_active]
         usage = await self._meter.measure([worker.subject for worker in active])
-        left = {worker.uid: worker for worker in active if worker.is_active}  # pods may have ended meanwhile
-        pods = [worker.subject.pod for worker in left.values() if worker.subject.pod is not None]
+        remaining = {worker.uid: worker for worker in active if worker.is_active}  # pods may have terminated meanwhile
+        pods = [worker.subject.pod for worker in remaining.values() if worker.subject.pod is not None]
         ranked = rank(pods, usage, threshold, Disks(self._gauge.has_image_disk))
         if not ranked:
             log.warning("no pod can be evicted", extra={"signal": threshold.signal})
             return None
         pod = ranked[0]
-        worker = left[pod.metadata.uid]
+        worker = remaining[pod.metadata.uid]
         grace_s = 1 if threshold.is_hard else max(min(self._policy.grace_s_max, grace_of(pod)), 1)
         message = eviction_message(pod, usage.get(pod.metadata.uid), threshold, levels)
         worker.evict(Eviction(message, grace_s, is_disruption=True))
@@ -128,15 +128,15 @@ class Evictor:
     async def _watch_limits(self) -> None:
         while True:
             await asyncio.sleep(EVERY_S)
-            began = time.monotonic()
+            started = time.monotonic()
             try:
                 await self.look_at_limits()
             except (RuntimeFailed, OSError) as err:
                 log.info("cannot measure disk usage of pods", extra={"cause": str(err)})
-            await asyncio.sleep(max(LIMITS_SHARE * (time.monotonic() - began) - EVERY_S, 0))
+            await asyncio.sleep(max(LIMITS_SHARE * (time.monotonic() - started) - EVERY_S, 0))
 
     async def look_at_limits(self) -> None:
-        """Evict the pods that exceed their own limits. Measures only pods with limits. Raises RuntimeFailed."""
+        """Evict the pods that exceed their own limits. Measures only pods with limits. Raises RuntimeCallError."""
         limited = [
             worker
             for worker in self._workers.values()
@@ -153,7 +153,7 @@ class Evictor:
                 worker.evict(Eviction(message))
 
 
-async def _emptied(workers: list[PodWorker]) -> None:
+async def _wait_for_cleanup(workers: list[PodWorker]) -> None:
     """Wait until these pods use no disk space any more, for at most ``CLEANUP_S``."""
     try:
         async with asyncio.timeout(CLEANUP_S):

@@ -1,4 +1,4 @@
-"""Reads how much memory, disk space, inodes and process ids the node has left, with a few system calls."""
+"""Reads the eviction signals: the node's free memory, disk space, inodes and process ids, with a few system calls."""
 
 import logging
 import os
@@ -21,16 +21,20 @@ class Gauge:
         self._images: Path | None = None
 
     async def find_images(self) -> None:
-        """Ask the runtime for its image directory, unless it is known. Until then imagefs has no levels."""
+        """Query the runtime for its image directory, unless it is known. Until then imagefs has no levels."""
         if self._images is not None:
             return
         try:
-            answer = await self._runtime.call("ImageFsInfo", cri.ImageFsInfoRequest())
+            response = await self._runtime.call("ImageFsInfo", cri.ImageFsInfoRequest())
         except RuntimeFailed as err:
             log.info("cannot get the image directory from the runtime", extra={"cause": str(err)})
             return
-        places = [Path(disk.fs_id.mountpoint) for disk in answer.image_filesystems if disk.fs_id.mountpoint]
-        self._images = next((place for place in places if place.exists()), None)
+        paths = [
+            Path(filesystem.fs_id.mountpoint)
+            for filesystem in response.image_filesystems
+            if filesystem.fs_id.mountpoint
+        ]
+        self._images = next((path for path in paths if path.exists()), None)
 
     @property
     def has_image_disk(self) -> bool:
@@ -54,10 +58,10 @@ class Gauge:
         return levels
 
 
-def _disk(name: str, place: Path) -> Iterator[tuple[str, Level]]:
+def _disk(name: str, path: Path) -> Iterator[tuple[str, Level]]:
     """The levels of one disk. File systems without an inode count (btrfs) have no ``inodesFree``."""
     try:
-        disk = os.statvfs(place)
+        disk = os.statvfs(path)
     except OSError:
         return
     if disk.f_blocks:

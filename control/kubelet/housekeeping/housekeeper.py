@@ -1,4 +1,4 @@
-"""Runs all housekeeping of one node: log rotation, image collection, removal of ended containers, eviction."""
+"""Runs all housekeeping of one node: log rotation, image collection, removal of exited containers, eviction."""
 
 import asyncio
 from collections.abc import Callable, Iterator, Mapping
@@ -24,11 +24,11 @@ CHANGES = {
 """The event reasons for a condition that turns false, and for one that turns true."""
 
 ENDED_EVERY_S = 60.0
-"""Interval between two counts of ended containers, seconds; used only if their number is limited."""
+"""Interval between two counts of exited containers, seconds; used only if their number is limited."""
 
 
 class Housekeeper:
-    """Runs beside the pods' ``workers``. Calls ``changed()`` when ``pressures`` change."""
+    """Runs alongside the pods' ``workers``. Calls ``changed()`` when ``pressures`` change."""
 
     def __init__(
         self, services: Services, settings: Settings, workers: Mapping[str, PodWorker], changed: Callable[[], None]
@@ -38,13 +38,13 @@ class Housekeeper:
         self._node = core.Node()
         self._node.metadata.name = self._node.metadata.uid = services.node.name  # as in Kubernetes' events
         self._linked: set[str] = set()
-        self._ended_max = settings.dead.total
+        self._exited_max = settings.dead.total
         gauge = Gauge(runtime, volumes)
         meter = Meter(runtime, volumes, services.node.cgroup_root)
         self.rotator = Rotator(runtime, settings.logs, self._running_logs)
         self.collector = Collector(runtime, gauge, settings.images, self._warn)
         self.evictor = Evictor(
-            workers, gauge, meter, self.collector, settings.eviction, self._warn, self._tell_pressures
+            workers, gauge, meter, self.collector, settings.eviction, self._warn, self._report_pressures
         )
         self._reported: frozenset[str] = frozenset()
 
@@ -59,16 +59,20 @@ class Housekeeper:
             tasks.create_task(self.rotator.run(), name="log-rotation")
             tasks.create_task(self.collector.run(), name="image-collection")
             tasks.create_task(self.evictor.run(), name="eviction")
-            tasks.create_task(self._limit_ended(), name="ended-containers")
+            tasks.create_task(self._collect_containers(), name="ended-containers")
 
-    async def _limit_ended(self) -> None:
-        """Limit the number of ended containers: remove those of the pods that ended first, with their logs."""
-        while self._ended_max >= 0:
+    async def _collect_containers(self) -> None:
+        """Limit the number of exited containers: remove those of the pods that terminated first, with their logs."""
+        while self._exited_max >= 0:
             await asyncio.sleep(ENDED_EVERY_S)
-            known = [runtime for each in self._workers.values() if (runtime := each.subject.runtime) is not None]
-            ended = [container for runtime in known for container in runtime.containers if container.over]
-            surplus = len(ended) - self._ended_max
-            for worker in sorted((each for each in self._workers.values() if each.is_over), key=_ended_at):
+            known = [
+                runtime for pod_worker in self._workers.values() if (runtime := pod_worker.subject.runtime) is not None
+            ]
+            exited = [container for runtime in known for container in runtime.containers if container.over]
+            surplus = len(exited) - self._exited_max
+            for worker in sorted(
+                (pod_worker for pod_worker in self._workers.values() if pod_worker.is_over), key=_finished_at
+            ):
                 runtime = worker.subject.runtime
                 if surplus > 0 and runtime is not None:
                     surplus -= len(runtime.containers)
@@ -92,7 +96,7 @@ class Housekeeper:
     def _warn(self, reason: str, message: str) -> None:
         self._services.recorder.warning(self._node, reason, message)
 
-    def _tell_pressures(self, pressures: frozenset[str]) -> None:
+    def _report_pressures(self, pressures: frozenset[str]) -> None:
         name = self._services.node.name
         for condition in sorted(pressures ^ self._reported):
             reason = CHANGES[condition][condition in pressures]
@@ -101,6 +105,6 @@ class Housekeeper:
         self._changed()
 
 
-def _ended_at(worker: PodWorker) -> float:
+def _finished_at(worker: PodWorker) -> float:
     runtime = worker.subject.runtime
     return max((container.finished_s for container in runtime.containers), default=0.0) if runtime is not None else 0.0

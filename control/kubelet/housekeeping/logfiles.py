@@ -17,8 +17,8 @@ def rotated_files(log: str, names: Iterable[str]) -> list[str]:
 
     Leaves out incomplete compressed copies, and files that have a complete one.
     """
-    mine = _rotated(log, names)
-    return sorted(name for name in mine if not name.endswith(".tmp") and f"{name}.gz" not in mine)
+    rotated = _rotated(log, names)
+    return sorted(name for name in rotated if not name.endswith(".tmp") and f"{name}.gz" not in rotated)
 
 
 def _rotated(log: str, names: Iterable[str]) -> set[str]:
@@ -41,11 +41,11 @@ def plan_rotation(log: str, names: Iterable[str], files_max: int, now: float) ->
     The file that is rotated now is compressed only at the next rotation: a collector may still read it. None if the log
     was already rotated in this second, since the file name would be the same.
     """
-    mine = _rotated(log, names)
+    rotated = _rotated(log, names)
     target = f"{log}.{time.strftime('%Y%m%d-%H%M%S', time.gmtime(now))}"
-    if target in mine or f"{target}.gz" in mine:
+    if target in rotated or f"{target}.gz" in rotated:
         return None
-    kept = rotated_files(log, mine)
-    kept = kept[max(len(kept) - (files_max - 2), 0) :]
-    compress = tuple(name for name in kept if not name.endswith(".gz"))
-    return Rotation(tuple(sorted(mine - set(kept))), compress, target)
+    retained = rotated_files(log, rotated)
+    retained = retained[max(len(retained) - (files_max - 2), 0) :]
+    compress = tuple(name for name in retained if not name.endswith(".gz"))
+    return Rotation(tuple(sorted(rotated - set(retained))), compress, target)

@@ -25,44 +25,46 @@ log = logging.getLogger(__name__)
 
 
 class Meter:
-    """``measure`` raises RuntimeFailed."""
+    """Measures the usage of pods. ``measure`` raises RuntimeCallError."""
 
     def __init__(self, runtime: Runtime, volumes: Path, cgroup_root: str) -> None:
         """``volumes``: the parent of the pods' directories."""
         self._runtime, self._volumes, self._cgroup_root = runtime, volumes, cgroup_root
 
     async def measure(self, subjects: Iterable[Subject], alone: bool = False) -> dict[str, PodUsage]:
-        """The usage of each of these pods, by uid. ``alone``: ask the runtime pod by pod instead of for all pods."""
+        """The usage of each of these pods, by uid. ``alone``: query the runtime pod by pod instead of for all pods."""
         known = [subject for subject in subjects if subject.pod is not None]
         selectors = [{POD_UID: subject.uid} for subject in known] if alone else [{}]
         stats = [row for selector in selectors for row in await self._stats(selector)]
-        places = {place for subject in known for place in self._places(subject).values()}
-        sizes = await asyncio.to_thread(disk_usage, places)
+        paths = {path for subject in known for path in self._directories(subject).values()}
+        sizes = await asyncio.to_thread(disk_usage, paths)
         return {subject.uid: self._usage(subject, stats, sizes) for subject in known}
 
     async def _stats(self, labels: dict[str, str]) -> list[Any]:
         request = cri.ListContainerStatsRequest(filter=cri.ContainerStatsFilter(label_selector=labels))
         return list((await self._runtime.call("ListContainerStats", request)).stats)
 
-    def _places(self, subject: Subject) -> dict[tuple[str, str], Path]:
+    def _directories(self, subject: Subject) -> dict[tuple[str, str], Path]:
         """The directories to measure: emptyDirs, and the containers' log directories."""
         assert subject.pod is not None
         top = self._volumes / subject.uid / "volumes"
-        places = {("volume", name): top / name for name in empty_dirs(subject.pod)}
+        paths = {("volume", name): top / name for name in empty_dirs(subject.pod)}
         known = subject.runtime.containers if subject.runtime is not None else ()
-        return places | {("log", each.name): Path(each.log_path).parent for each in known if each.log_path}
+        return paths | {
+            ("log", container.name): Path(container.log_path).parent for container in known if container.log_path
+        }
 
     def _usage(self, subject: Subject, stats: list[Any], sizes: Mapping[Path, Space]) -> PodUsage:
-        places = self._places(subject)
+        paths = self._directories(subject)
         containers = {}
         for row in stats:
             labels = row.attributes.labels
             if labels.get(POD_UID) == subject.uid:
                 name = labels.get(CONTAINER_NAME, "")
                 layer = Space(row.writable_layer.used_bytes.value, row.writable_layer.inodes_used.value)
-                logs = sizes.get(places.get(("log", name), Path()), Space())
+                logs = sizes.get(paths.get(("log", name), Path()), Space())
                 containers[name] = ContainerUsage(row.memory.working_set_bytes.value, layer, logs)
-        volumes = {name: sizes.get(place, Space()) for (kind, name), place in places.items() if kind == "volume"}
+        volumes = {name: sizes.get(path, Space()) for (kind, name), path in paths.items() if kind == "volume"}
         return PodUsage(containers, volumes, self._processes(subject.uid))
 
     def _processes(self, uid: str) -> int:
@@ -81,18 +83,18 @@ def empty_dirs(pod: core.Pod) -> list[str]:
     return [volume.name for volume in pod.spec.volumes if volume.volumeSource.HasField("emptyDir")]
 
 
-def disk_usage(places: Iterable[Path]) -> dict[Path, Space]:
+def disk_usage(paths: Iterable[Path]) -> dict[Path, Space]:
     """The disk usage of each directory that exists."""
-    there = sorted(str(place) for place in places if place.is_dir())
-    if not there:
+    existing = sorted(str(path) for path in paths if path.is_dir())
+    if not existing:
         return {}
-    sizes, inodes = _du(there, "--block-size=1"), _du(there, "--inodes")
-    return {Path(place): Space(sizes.get(place, 0), inodes.get(place, 0)) for place in there}
+    sizes, inodes = _du(existing, "--block-size=1"), _du(existing, "--inodes")
+    return {Path(path): Space(sizes.get(path, 0), inodes.get(path, 0)) for path in existing}
 
 
-def _du(places: list[str], unit: str) -> dict[str, int]:
+def _du(paths: list[str], unit: str) -> dict[str, int]:
     """Run ``du``, which is faster than walking in Python. Ignore its exit code: files may vanish while it runs."""
-    command = ["du", "--summarize", "--one-file-system", "--null", unit, "--", *places]
-    done = subprocess.run(command, capture_output=True, check=False, env={**os.environ, "LC_ALL": "C"})
-    rows = (row.partition(b"\t") for row in done.stdout.split(b"\0") if row)
-    return {os.fsdecode(place): int(count) for count, _, place in rows}
+    command = ["du", "--summarize", "--one-file-system", "--null", unit, "--", *paths]
+    result = subprocess.run(command, capture_output=True, check=False, env={**os.environ, "LC_ALL": "C"})
+    rows = (row.partition(b"\t") for row in result.stdout.split(b"\0") if row)
+    return {os.fsdecode(path): int(count) for count, _, path in rows}

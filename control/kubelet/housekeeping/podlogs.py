@@ -1,5 +1,5 @@
-"""The paths of pods' logs: ``pods/<namespace>_<pod>_<uid>/<container>/<attempt>.log``, and a link to each in
-``containers/`` beside it, named after the container and its id. Log collectors look for both in /var/log.
+"""The paths of pods' logs: ``pods/<namespace>_<pod>_<uid>/<container>/<attempt>.log``, and a link to each in the
+sibling directory ``containers/``, named after the container and its id. Log collectors expect both in /var/log.
 
 Several nodes may share these directories, so the files of a pod are found by its uid.
 """

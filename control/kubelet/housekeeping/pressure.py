@@ -1,6 +1,6 @@
-"""Decides from the levels which pressure conditions are true and which thresholds require action. Pure.
+"""Node pressure: decides which pressure conditions are true and which eviction thresholds require action. Pure.
 
-The rules are the Kubernetes kubelet's. A threshold that is met sets its node condition at once and requires action
+The rules are the Kubernetes kubelet's. A threshold that is met sets its node condition immediately and requires action
 after its grace period. It then counts as met until the minimum reclaim is free as well. A condition stays true for the
 transition period after its threshold was last met, so that it does not flap.
 """
@@ -59,9 +59,9 @@ def judge(policy: EvictionPolicy, levels: Levels, state: State, now: float) -> J
 def met(thresholds: Iterable[Threshold], levels: Levels, relieved: bool = False) -> list[Threshold]:
     """The thresholds that are met. With ``relieved`` one counts as met until its minimum reclaim is free as well."""
     return [
-        each
-        for each in thresholds
-        if (level := levels.get(each.signal)) is not None and level.available < wanted(each, level, relieved)
+        threshold
+        for threshold in thresholds
+        if (level := levels.get(threshold.signal)) is not None and level.available < wanted(threshold, level, relieved)
     ]
 
 

@@ -1,8 +1,8 @@
-"""Ranks pods for eviction and writes the messages about it. Pure.
+"""Ranks pods for eviction, and builds the eviction messages. Pure.
 
-Order and texts are the Kubernetes kubelet's. Pods that use more than they requested are evicted first, then those with
-lower priority, then those with the largest use above their request. The texts are API: people and programs search for
-them.
+The order and the messages are the Kubernetes kubelet's. Pods that use more than they requested are evicted first, then
+those with lower priority, then those with the largest usage above their request. The messages are part of the API:
+people and programs search for them.
 """
 
 from collections.abc import Iterable, Mapping
@@ -31,7 +31,7 @@ class Disks:
 
 
 def is_critical(pod: core.Pod) -> bool:
-    """True if its priority, or that it is a static one, protects the pod from eviction."""
+    """True if the pod is protected from eviction, by its priority or as a static pod."""
     return pod.spec.priority >= SYSTEM_CRITICAL or is_static(pod)
 
 
@@ -73,8 +73,10 @@ def eviction_message(pod: core.Pod, usage: PodUsage | None, threshold: Threshold
     signal = SIGNALS[threshold.signal]
     text = f"The node was low on resource: {signal.resource}. "
     if (level := levels.get(threshold.signal)) is not None:
-        least, left = wanted(threshold, level), level.available
-        text += f"Threshold quantity: {_text(least, signal.notation)}, available: {_text(left, signal.notation)}. "
+        required, available = wanted(threshold, level), level.available
+        text += (
+            f"Threshold quantity: {_text(required, signal.notation)}, available: {_text(available, signal.notation)}. "
+        )
     if usage is not None and signal.resource == "memory" and "memory" in pod.spec.resources.requests:
         request = quantity.canonical(pod.spec.resources.requests["memory"].string)
         text += (
@@ -88,9 +90,9 @@ def eviction_message(pod: core.Pod, usage: PodUsage | None, threshold: Threshold
         used = own.memory_bytes if signal.resource == "memory" else (own.layer + own.logs).bytes
         requested = quantity.resource_value(spec.resources.requests, signal.resource)
         if used > requested:
-            asked = quantity.canonical(spec.resources.requests[signal.resource].string) if requested else "0"
+            request_text = quantity.canonical(spec.resources.requests[signal.resource].string) if requested else "0"
             text += (
-                f"Container {spec.name} was using {_text(used)}, request is {asked}, "
+                f"Container {spec.name} was using {_text(used)}, request is {request_text}, "
                 f"has larger consumption of {signal.resource}. "
             )
     return text
@@ -112,19 +114,19 @@ def excess(pod: core.Pod, usage: PodUsage, disks: Disks = Disks()) -> str:
             continue
         used_bytes = own.logs.bytes + (0 if disks.has_image_disk else own.layer.bytes)
         if 0 < quantity.parse(limit) < used_bytes:
-            shown = quantity.canonical(limit)
-            return f'Container {spec.name} exceeded its local ephemeral storage limit "{shown}". '
+            limit_text = quantity.canonical(limit)
+            return f'Container {spec.name} exceeded its local ephemeral storage limit "{limit_text}". '
     return ""
 
 
 def _without_memory(pod: core.Pod, usage: PodUsage) -> PodUsage:
     """``usage`` without emptyDirs with medium Memory, which do not count as local storage."""
-    in_memory = {each.name for each in pod.spec.volumes if each.volumeSource.emptyDir.medium == "Memory"}
+    in_memory = {volume.name for volume in pod.spec.volumes if volume.volumeSource.emptyDir.medium == "Memory"}
     return replace(usage, volumes={name: space for name, space in usage.volumes.items() if name not in in_memory})
 
 
 def limits_storage(pod: core.Pod) -> bool:
-    """True if ``pod`` has a limit that :func:`excess` checks, so that its usage must be measured."""
+    """True if ``pod`` has a limit that :func:`exceeded_limit` checks, so that its usage must be measured."""
     return any(volume.volumeSource.emptyDir.sizeLimit.string for volume in pod.spec.volumes) or any(
         _has_limit(spec) for spec in (*pod.spec.containers, *pod.spec.initContainers)
     )

@@ -1,4 +1,4 @@
-"""Rotates the logs of running containers. ``logfiles`` plans the steps."""
+"""Rotates the logs of running containers. ``plan_rotation`` plans the steps."""
 
 import asyncio
 import gzip
@@ -48,36 +48,40 @@ class Rotator:
         """Check all logs once and rotate those that are due."""
         logs = list(self._logs())
         due = await asyncio.to_thread(self._due, logs) if logs else []
-        await asyncio.gather(*(self._rotate(each) for each in due))
+        await asyncio.gather(*(self._rotate(running_log) for running_log in due))
 
     def _due(self, logs: list[RunningLog]) -> list[RunningLog]:
-        """The logs that are too large, or missing because a kubelet ended between renaming and reopening them."""
-        return [each for each in logs if (size := _size(each.path)) is None or size >= self._policy.bytes_max]
+        """The logs that are too large, or missing because a kubelet exited between renaming and reopening them."""
+        return [
+            running_log
+            for running_log in logs
+            if (size := _size(running_log.path)) is None or size >= self._policy.bytes_max
+        ]
 
-    async def _rotate(self, each: RunningLog) -> None:
+    async def _rotate(self, running_log: RunningLog) -> None:
         async with self._slots:
-            facts = {"container": each.container_id[:13], "log": each.path}
+            fields = {"container": running_log.container_id[:13], "log": running_log.path}
             try:
-                if await self._renew(each.container_id, Path(each.path)):
-                    log.info("rotated log", extra=facts)
+                if await self._renew(running_log.container_id, Path(running_log.path)):
+                    log.info("rotated log", extra=fields)
             except (OSError, RuntimeFailed) as err:
-                log.warning("cannot rotate log", extra={**facts, "cause": str(err)})
+                log.warning("cannot rotate log", extra={**fields, "cause": str(err)})
 
     async def _renew(self, container_id: str, path: Path) -> bool:
         """Rename the log, if it exists, and make the runtime open a new one. False if the rotation has to wait."""
-        aside: Path | None = None
+        rotated: Path | None = None
         if path.exists():
             names = [entry.name for entry in path.parent.iterdir()]
             plan = plan_rotation(path.name, names, self._policy.files_max, self._now())
             if plan is None:
                 return False
-            await asyncio.to_thread(_make_room, path.parent, plan)
-            aside = path.rename(path.with_name(plan.target))
+            await asyncio.to_thread(_clean_up, path.parent, plan)
+            rotated = path.rename(path.with_name(plan.target))
         try:
             await self._runtime.call("ReopenContainerLog", cri.ReopenContainerLogRequest(container_id=container_id))
         except RuntimeFailed:
-            if aside is not None and not path.exists():
-                aside.rename(path)  # the container still writes to it, or has ended
+            if rotated is not None and not path.exists():
+                rotated.rename(path)  # the container still writes to it, or has exited
             raise
         return True
 
@@ -89,8 +93,8 @@ def _size(path: str) -> int | None:
         return None
 
 
-def _make_room(directory: Path, plan: Rotation) -> None:
-    """Remove and compress files. If the disk has no space for a compressed copy, log that: the rotation must go on."""
+def _clean_up(directory: Path, plan: Rotation) -> None:
+    """Remove and compress files. If the disk has no space for a compressed copy, log that and continue."""
     for name in plan.remove:
         (directory / name).unlink(missing_ok=True)
     for name in plan.compress:

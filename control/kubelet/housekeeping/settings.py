@@ -1,7 +1,7 @@
-"""The settings of housekeeping, from a KubeletConfiguration file and from flags, with Kubernetes' names and defaults.
+"""The kubelet's settings, from a KubeletConfiguration file and from flags, with Kubernetes' names and defaults.
 
-A flag overrides the file. Settings of the file that have no effect here are reported but not rejected: the file may
-come from another node.
+A flag overrides the file. Settings in the file that have no effect here are reported but not rejected, because the file
+may come from another node.
 """
 
 import argparse
@@ -58,7 +58,7 @@ class ImagePolicy:
 
 @dataclass(frozen=True)
 class DeadPolicy:
-    """How many ended containers are kept: per container of a pod, and in total (-1: no limit)."""
+    """How many exited containers are kept: per container of a pod, and in total (-1: no limit)."""
 
     per_container: int = 1
     total: int = -1
@@ -85,7 +85,7 @@ class Settings:
     pod_logs_dir: str = ""
     static_pods: str = ""
     unsafe_sysctls: tuple[str, ...] = ()
-    """The sysctls that pods may set beside the safe ones: names, or prefixes with ``*``."""
+    """The sysctls that pods may set in addition to the safe ones: names, or prefixes with ``*``."""
     unused: tuple[str, ...] = ()
     """Settings of the file that have no effect here."""
 
@@ -107,7 +107,7 @@ def _bytes(value: Any) -> int:
     return quantity.whole(value if isinstance(value, str | int) else str(value))
 
 
-def _truth(value: Any) -> bool:
+def _boolean(value: Any) -> bool:
     if str(value).lower() not in ("true", "false"):
         raise ValueError("true or false is expected")
     return str(value).lower() == "true"
@@ -215,7 +215,7 @@ TABLE = (
         0,
         "maximum grace period in seconds for pods that a soft threshold evicts",
     ),
-    _Setting("mergeDefaultEvictionSettings", "", _truth, False, ""),
+    _Setting("mergeDefaultEvictionSettings", "", _boolean, False, ""),
     _Setting(
         "podLogsDir",
         "pod-logs-dir",
@@ -228,14 +228,14 @@ TABLE = (
         "pod-manifest-path",
         str,
         "",
-        "directory with manifests of pods that this node runs by itself, without the API; default: none",
+        "directory with manifests of static pods, which this node runs without the API server; default: none",
     ),
     _Setting(
         "allowedUnsafeSysctls",
         "allowed-unsafe-sysctls",
         _words,
         [],
-        "sysctls that pods may set beside the safe ones, such as net.core.somaxconn,kernel.msg*; default: none",
+        "sysctls that pods may set besides the safe ones, such as net.core.somaxconn,kernel.msg*; default: none",
     ),
     _Setting(
         "",
@@ -268,12 +268,14 @@ def add_housekeeping_flags(parser: argparse.ArgumentParser) -> None:
         help="other programs use this disk too: by default, evict pods only if less than 1 GiB is free, and remove "
         "images only if less than 10 GiB is free, whatever the percentage",
     )
-    for each in TABLE:
-        if each.flag:
-            shown = (
-                "" if isinstance(each.default, Mapping | list) or each.default == "" else f" (default {each.default})"
+    for setting in TABLE:
+        if setting.flag:
+            default_text = (
+                ""
+                if isinstance(setting.default, Mapping | list) or setting.default == ""
+                else f" (default {setting.default})"
             )
-            group.add_argument(f"--{each.flag}", metavar="VALUE", help=each.help + shown)
+            group.add_argument(f"--{setting.flag}", metavar="VALUE", help=setting.help + default_text)
 
 
 def read_settings(args: argparse.Namespace) -> Settings:
@@ -282,27 +284,27 @@ def read_settings(args: argparse.Namespace) -> Settings:
 
 
 def shown(args: argparse.Namespace) -> dict[str, Any]:
-    """The settings as a KubeletConfiguration has them, defaults included. Raises SettingError, OSError."""
-    given, flags = _file(args), _flags(args)
-    named = [each for each in TABLE if each.field]
-    values = {each.field: flags.get(each.flag, given.get(each.field, each.default)) for each in named}
-    for each in named:
-        if isinstance(each.default, Mapping | list):
-            values[each.field] = each.read(values[each.field])
+    """The settings as the fields of a KubeletConfiguration, defaults included. Raises SettingError, OSError."""
+    fields, flags = _file(args), _flags(args)
+    named = [setting for setting in TABLE if setting.field]
+    values = {setting.field: flags.get(setting.flag, fields.get(setting.field, setting.default)) for setting in named}
+    for setting in named:
+        if isinstance(setting.default, Mapping | list):
+            values[setting.field] = setting.read(values[setting.field])
     return values
 
 
 def _flags(args: argparse.Namespace) -> dict[str, str]:
-    """The flags of housekeeping that are given, by name."""
-    flags = {each.flag: getattr(args, each.flag.replace("-", "_"), None) for each in TABLE if each.flag}
+    """The housekeeping flags that are set, by name."""
+    flags = {setting.flag: getattr(args, setting.flag.replace("-", "_"), None) for setting in TABLE if setting.flag}
     return {flag: text for flag, text in flags.items() if text is not None}
 
 
 def _file(args: argparse.Namespace) -> dict[str, Any]:
     """The fields of the configuration file, if there is one."""
     path: Path | None = args.config
-    if path is None and (usual := args.root_dir / CONFIG).exists():
-        path = usual
+    if path is None and (default := args.root_dir / CONFIG).exists():
+        path = default
     try:
         return parse_configuration(decode_text(path.read_bytes()), str(path)) if path is not None else {}
     except UnicodeDecodeError as err:
@@ -321,16 +323,16 @@ def parse_configuration(text: str, name: str = "the configuration") -> dict[str,
     if len(documents) > 1 or not isinstance(document, dict) or document.get("kind") != KIND:
         raise SettingError(f"{name}: one document of kind {KIND} is expected")
     if document.get("apiVersion") != API_VERSION:
-        raise SettingError(f"{name}: apiVersion {document.get('apiVersion')!r} is not known: write {API_VERSION}")
+        raise SettingError(f"{name}: apiVersion {document.get('apiVersion')!r} is not supported: use {API_VERSION}")
     return {key: value for key, value in document.items() if key not in ("kind", "apiVersion") and value is not None}
 
 
-def settings_of(given: Mapping[str, Any], flags: Mapping[str, str], is_shared: bool = False) -> Settings:
+def settings_of(fields: Mapping[str, Any], flags: Mapping[str, str], is_shared: bool = False) -> Settings:
     """The settings from a file's fields and from flags, both by name. Pure. Raises SettingError.
 
     ``is_shared``: see ``--shared-machine``.
     """
-    value = {each.field or each.flag: _value(each, given, flags) for each in TABLE}
+    value = {setting.field or setting.flag: _value(setting, fields, flags) for setting in TABLE}
     hard = value["evictionHard"]
     if value["mergeDefaultEvictionSettings"]:
         hard = {**EVICTION_HARD, **hard}
@@ -338,9 +340,9 @@ def settings_of(given: Mapping[str, Any], flags: Mapping[str, str], is_shared: b
     thresholds = parse_thresholds(
         hard, value["evictionSoft"], value["evictionSoftGracePeriod"], value["evictionMinimumReclaim"]
     )
-    if is_shared and "evictionHard" not in given and "eviction-hard" not in flags:
+    if is_shared and "evictionHard" not in fields and "eviction-hard" not in flags:
         thresholds = tuple(map(_shared, thresholds))
-    images_are_set = "imageGCHighThresholdPercent" in given or "image-gc-high-threshold" in flags
+    images_are_set = "imageGCHighThresholdPercent" in fields or "image-gc-high-threshold" in flags
     return Settings(
         LogPolicy(
             value["containerLogMaxSize"],
@@ -364,25 +366,25 @@ def settings_of(given: Mapping[str, Any], flags: Mapping[str, str], is_shared: b
         value["podLogsDir"],
         value["staticPodPath"],
         value["allowedUnsafeSysctls"],
-        tuple(sorted(set(given) - {each.field for each in TABLE})),
+        tuple(sorted(set(fields) - {setting.field for setting in TABLE})),
     )
 
 
 def _shared(threshold: Threshold) -> Threshold:
-    """Limit a threshold that is a share of the disk: on a disk that others fill, too, the share alone says little."""
+    """Cap a threshold that is a percentage of the disk, which means little on a disk that other programs also fill."""
     if not threshold.is_hard or threshold.signal not in ("nodefs.available", "imagefs.available"):
         return threshold
     return replace(threshold, amount=replace(threshold.amount, most=SHARED_EVICTION_BYTES))
 
 
-def _value(each: _Setting, given: Mapping[str, Any], flags: Mapping[str, str]) -> Any:
-    name, value = each.field or f"--{each.flag}", each.default
-    if each.flag in flags:
-        name, value = f"--{each.flag}", flags[each.flag]
-    elif each.field and each.field in given:
-        value = given[each.field]
+def _value(setting: _Setting, fields: Mapping[str, Any], flags: Mapping[str, str]) -> Any:
+    name, value = setting.field or f"--{setting.flag}", setting.default
+    if setting.flag in flags:
+        name, value = f"--{setting.flag}", flags[setting.flag]
+    elif setting.field and setting.field in fields:
+        value = fields[setting.field]
     try:
-        return each.read(value)
+        return setting.read(value)
     except ValueError as err:
         raise SettingError(f"{name}: {value!r}: {err}") from err
 
@@ -392,8 +394,7 @@ def _check(value: Mapping[str, Any]) -> None:
     low, high = value["imageGCLowThresholdPercent"], value["imageGCHighThresholdPercent"]
     rules = {
         "containerLogMaxSize must be positive": value["containerLogMaxSize"] > 0,
-        "containerLogMaxFiles must be 2 or more: the newest and one that was rotated": value["containerLogMaxFiles"]
-        > 1,
+        "containerLogMaxFiles must be 2 or more: the current file and a rotated one": value["containerLogMaxFiles"] > 1,
         "containerLogMaxWorkers must be 1 or more": value["containerLogMaxWorkers"] > 0,
         "containerLogMonitorInterval must be positive": value["containerLogMonitorInterval"] > 0,
         f"imageGCLowThresholdPercent {low} must be below imageGCHighThresholdPercent {high}, both 0 to 100": (

@@ -14,7 +14,7 @@ MEMORY, DISK, PIDS = "MemoryPressure", "DiskPressure", "PIDPressure"
 
 
 class SettingError(ValueError):
-    """An invalid setting; the message names it and says what is expected."""
+    """An invalid setting; the message names it and states what is expected."""
 
 
 @dataclass(frozen=True)
@@ -39,7 +39,7 @@ SIGNALS = {
 
 @dataclass(frozen=True)
 class Amount:
-    """An absolute amount or a share of the capacity, limited to ``most`` unless that is 0."""
+    """An absolute amount or a fraction of the capacity, capped at ``most`` unless that is 0."""
 
     value: Fraction
     is_share: bool = False
@@ -65,7 +65,7 @@ class Threshold:
 
     @property
     def is_hard(self) -> bool:
-        """True if it evicts pods at once, regardless of their own grace periods."""
+        """True if it evicts pods immediately, regardless of their own grace periods."""
         return self.grace_s == 0
 
 
@@ -80,39 +80,41 @@ def parse_thresholds(
     if missing := [signal for signal in soft if signal not in periods]:
         raise SettingError(f"evictionSoft: {missing[0]} has no grace period: add it to evictionSoftGracePeriod")
     thresholds = [*_statements("evictionHard", hard)]
-    thresholds += [replace(each, grace_s=periods[each.signal]) for each in _statements("evictionSoft", soft)]
+    thresholds += [
+        replace(threshold, grace_s=periods[threshold.signal]) for threshold in _statements("evictionSoft", soft)
+    ]
     minimum = {signal: _amount("evictionMinimumReclaim", signal, text) for signal, text in reclaims.items()}
-    return tuple(replace(each, reclaim=minimum.get(each.signal)) for each in thresholds)
+    return tuple(replace(threshold, reclaim=minimum.get(threshold.signal)) for threshold in thresholds)
 
 
 def _statements(setting: str, texts: Mapping[str, str]) -> list[Threshold]:
     """The thresholds of one setting. 0% and 100% turn a signal off."""
     for signal in texts:
-        _known(setting, signal)
-    wanted = ((signal, text) for signal, text in texts.items() if text not in ("0%", "100%"))
-    return [Threshold(signal, _amount(setting, signal, text, positive=True)) for signal, text in wanted]
+        _require_signal(setting, signal)
+    enabled = ((signal, text) for signal, text in texts.items() if text not in ("0%", "100%"))
+    return [Threshold(signal, _amount(setting, signal, text, positive=True)) for signal, text in enabled]
 
 
 def _amount(setting: str, signal: str, text: str, positive: bool = False) -> Amount:
-    _known(setting, signal)
+    _require_signal(setting, signal)
     try:
         share = text.endswith("%")
         amount = Amount(Fraction(text[:-1].strip()) / 100 if share else quantity.parse(text), share)
     except (ValueError, ZeroDivisionError):
-        raise SettingError(f"{setting}: {signal}: {text!r} is neither a quantity (100Mi) nor a share (10%)") from None
+        raise SettingError(f"{setting}: {signal}: {text!r} is not a quantity (100Mi) or a percentage (10%)") from None
     if amount.value < 0 or (positive and not amount.value) or (share and amount.value > 1):
         raise SettingError(f"{setting}: {signal}: {text} must be {'at most 100%' if share else 'positive'}")
     return amount
 
 
 def _grace(signal: str, text: str) -> float:
-    _known("evictionSoftGracePeriod", signal)
+    _require_signal("evictionSoftGracePeriod", signal)
     try:
         return duration_s(text)
     except ValueError as err:
         raise SettingError(f"evictionSoftGracePeriod: {signal}: {err}") from None
 
 
-def _known(setting: str, signal: str) -> None:
+def _require_signal(setting: str, signal: str) -> None:
     if signal not in SIGNALS:
-        raise SettingError(f"{setting}: there is no signal {signal!r}, but {', '.join(SIGNALS)}")
+        raise SettingError(f"{setting}: unknown signal {signal!r}: use one of {', '.join(SIGNALS)}")

@@ -35,14 +35,14 @@ class PodUsage:
     @property
     def memory_bytes(self) -> int:
         """The working set of all containers."""
-        return sum(each.memory_bytes for each in self.containers.values())
+        return sum(container.memory_bytes for container in self.containers.values())
 
     @property
     def layers(self) -> Space:
         """The writable layers of all containers."""
-        return sum((each.layer for each in self.containers.values()), Space())
+        return sum((container.layer for container in self.containers.values()), Space())
 
     @property
     def kept(self) -> Space:
         """Logs and emptyDirs, which are on the kubelet's own disk."""
-        return sum([each.logs for each in self.containers.values()] + list(self.volumes.values()), Space())
+        return sum([container.logs for container in self.containers.values()] + list(self.volumes.values()), Space())

@@ -1,1 +1,1 @@
-"""Reads the logs of containers."""
+"""The logs of containers: their paths, reading and rotation."""

@@ -39,10 +39,10 @@ class LogChain:
     def is_rotated(self) -> bool:
         """True if the log was rotated since the newest open file was opened."""
         try:
-            there = self._path.stat()
+            current = self._path.stat()
         except FileNotFoundError:
             return False
-        return not _is(self._newest, there)
+        return not _is(self._newest, current)
 
     def go_on(self) -> None:
         """Open the files that follow the newest open one, which has been read to its end."""
@@ -69,7 +69,7 @@ class LogChain:
             self._rest = b""
 
     def _open_newest(self) -> BinaryIO:
-        """Open the file that the container writes to. During a rotation that is the last rotated file, for a moment."""
+        """Open the file that the container writes to. During a rotation, that is briefly the last rotated file."""
         try:
             return self._path.open("rb")
         except FileNotFoundError:
@@ -103,11 +103,11 @@ class LogChain:
         """Seek to the start of the last ``lines`` complete lines, and close the files before it."""
         files = list(self._files)
         for index in range(len(files) - 1, -1, -1):
-            there = _skip_to_tail(files[index], lines)
-            if there >= lines or not index:
+            available = _skip_to_tail(files[index], lines)
+            if available >= lines or not index:
                 self._drop(index)
                 return
-            lines -= there
+            lines -= available
 
 
 def _close(files: Iterable[BinaryIO]) -> None:
@@ -120,8 +120,8 @@ def _open(path: Path) -> BinaryIO:
 
 
 def _is(file: BinaryIO, other: os.stat_result) -> bool:
-    here = os.fstat(file.fileno())
-    return (here.st_dev, here.st_ino) == (other.st_dev, other.st_ino)
+    info = os.fstat(file.fileno())
+    return (info.st_dev, info.st_ino) == (other.st_dev, other.st_ino)
 
 
 def _first_ns(file: BinaryIO) -> int:

@@ -1,4 +1,4 @@
-"""Selects and formats the entries of a container's log as a request asks. Pure."""
+"""Selects and formats the entries of a container's log for a request. Pure."""
 
 from dataclasses import dataclass, field
 
@@ -30,7 +30,7 @@ def stamp_ns(stamp: str) -> int:
 
 @dataclass
 class Place:
-    """How far somebody has read a log: the time of the last entry, in nanoseconds since the epoch."""
+    """How far a client has read a log: the time of the last entry, in nanoseconds since the epoch."""
 
     time_ns: int = 0
 
@@ -54,9 +54,9 @@ class Assembler:
         if self.query.since_ns and stamp_ns(entry.stamp) < self.query.since_ns:
             return b""
         self.stamp = entry.stamp
-        goes_on = self._open.get(entry.stream, False)
+        is_continuation = self._open.get(entry.stream, False)
         self._open[entry.stream] = entry.partial
-        head = f"{entry.stamp} ".encode() if self.query.timestamps and not goes_on else b""
+        head = f"{entry.stamp} ".encode() if self.query.timestamps and not is_continuation else b""
         return self._limited(head + entry.text)
 
     def _limited(self, text: bytes) -> bytes:

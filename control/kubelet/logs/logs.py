@@ -1,6 +1,6 @@
-"""Reads container logs: all files that are kept, rotated ones too, and new lines as they are written.
+"""Reads container logs: all retained files, including rotated ones, and new lines as they are written.
 
-Following polls the file ten times a second instead of using inotify: a machine has few inotify instances, and there are
+Following polls the file ten times a second instead of using inotify: a host has few inotify instances, and there are
 even fewer readers.
 """
 
@@ -27,27 +27,27 @@ def last_output(path: Path, lines: int, size: int) -> str:
 
 
 async def read_log(
-    path: Path, query: Query, alive: Callable[[], bool], place: Place | None = None
+    path: Path, query: Query, alive: Callable[[], bool], position: Place | None = None
 ) -> AsyncGenerator[bytes, None]:
     """The text of a log, in chunks; with ``query.follow`` also what is written later, as long as ``alive()``.
 
-    ``place`` is updated before each chunk. Raises FileNotFoundError.
+    ``position`` is updated before each chunk. Raises FileNotFoundError.
     """
     assembler = Assembler(query)
     chain = await asyncio.to_thread(LogChain, path, query.tail_lines, query.since_ns)
     try:
         while True:
             # Check both before reading, so that everything written up to the check is read before acting on it.
-            ended, rotated = not alive(), chain.is_rotated()
+            exited, rotated = not alive(), chain.is_rotated()
             while (lines := await asyncio.to_thread(chain.read)) is not None:
                 text = b"".join(assembler.text(line) for line in lines)
                 if text:
-                    if place is not None:
-                        place.time_ns = stamp_ns(assembler.stamp)
+                    if position is not None:
+                        position.time_ns = stamp_ns(assembler.stamp)
                     yield text
                 if assembler.done:
                     return
-            if not query.follow or (ended and not rotated):
+            if not query.follow or (exited and not rotated):
                 return
             if rotated:
                 await asyncio.to_thread(chain.go_on)

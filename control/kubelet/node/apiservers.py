@@ -1,4 +1,4 @@
-"""Keep the list of the cluster's API servers in a file, where all programs of this machine look when one fails."""
+"""Keeps the list of the cluster's API servers in a file, which all components of this host use for failover."""
 
 import logging
 from collections.abc import Collection
@@ -15,7 +15,7 @@ log = logging.getLogger(__name__)
 async def follow(client: Client, file: Path) -> None:
     """Write the list after each change, until cancelled. A cluster with one API server may have none.
 
-    The range for load balancers goes to a file beside it, where the machine's supervisor looks.
+    The range for load balancers is written to a file next to it, which the host's supervisor reads.
     """
 
     def changed(old: core.ConfigMap | None, new: core.ConfigMap | None) -> None:

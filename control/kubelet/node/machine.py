@@ -1,4 +1,4 @@
-"""Reads facts about this machine (CPUs, memory, disk, kernel) from /proc and /etc. ``nodestatus`` reports them."""
+"""Reads information about this host (CPUs, memory, disk, kernel) from /proc and /etc. ``nodestatus`` reports it."""
 
 import os
 import platform
@@ -11,7 +11,7 @@ from control.kubelet.decisions.hugepages import read_hugepages
 
 @dataclass(frozen=True)
 class Machine:
-    """The facts of one machine that do not change while it runs."""
+    """The properties of a host that do not change while it runs."""
 
     cpus: int
     memory_bytes: int
@@ -30,7 +30,7 @@ ARCHITECTURES = {"x86_64": "amd64", "aarch64": "arm64"}
 
 
 def read_machine(storage: Path) -> Machine:
-    """Read the facts; ``storage`` is a directory on the file system that pods live on."""
+    """Read the host's properties; ``storage`` is a directory on the file system that holds the pods' files."""
     disk = os.statvfs(storage)
     return Machine(
         cpus=len(os.sched_getaffinity(0)),

@@ -1,7 +1,7 @@
-"""The Node object of this machine, and the loop that keeps it and its Lease fresh. ``node_status`` is pure.
+"""Node status reporting: registers the Node, and updates its status and its Lease. ``node_status`` is pure.
 
-Two heartbeats, as in Kubernetes: a small Lease in namespace kube-node-lease every 10 s, and the whole status when it
-changed or every 5 minutes.
+There are two heartbeats, as in Kubernetes: a small Lease in namespace kube-node-lease every 10 s, and the full status
+when it has changed or every 5 minutes.
 """
 
 import asyncio
@@ -59,15 +59,15 @@ class Identity:
     labels: tuple[tuple[str, str], ...] = ()
     pods_max: int = PODS_MAX
     pod_cidr: str = ""
-    """The range of its pods' addresses, if its runtime has one already. Else the control plane gives one."""
+    """The pod CIDR, if the runtime already has one. Otherwise the control plane allocates one."""
     machine_ip: str = ""
-    """The address of its machine, if other machines cannot reach ``ip``."""
+    """The address of the node's host, if other hosts cannot reach ``ip``."""
     taints: tuple[core.Taint, ...] = ()
     """The taints with which it registers. Later they belong to the cluster's users."""
     release: str = ""
     """The version of knarr."""
     tunnel: str = ""
-    """The machine's public key and port for encrypted traffic, as ``KEY:PORT``."""
+    """The host's public key and port for encrypted traffic, as ``KEY:PORT``."""
 
 
 @dataclass(frozen=True)
@@ -105,7 +105,7 @@ def node_status(
     for the transition times of conditions that have not changed, and for what others write into it. ``devices``:
     (all, healthy) devices by the resource of their plugin."""
     status = core.NodeStatus()
-    # Users offer further resources by adding them to the capacity.
+    # Users advertise extended resources by adding them to the capacity.
     for name, text in {
         **{name: old.capacity[name].string for name in old.capacity},
         **offer(identity, machine),
@@ -146,7 +146,7 @@ def image_statuses(images: Iterable[cri.Image]) -> list[core.ContainerImage]:
 
 
 def offer(identity: Identity, machine: Machine) -> dict[str, str]:
-    """The resources that the node has by itself for pods, as quantities. Huge pages are not part of the memory."""
+    """The node's built-in resources for pods, as quantities. Huge pages are not part of the memory."""
     amounts = {
         "cpu": str(machine.cpus),
         "memory": _kibibytes(machine.memory_bytes - sum(total for _, total in machine.hugepages)),
@@ -190,32 +190,32 @@ def _stamp(condition: core.NodeCondition, old: core.NodeStatus, now: float) -> N
 
 def same_but_heartbeat(left: core.NodeStatus, right: core.NodeStatus) -> bool:
     """True if the statuses differ only in the heartbeat times."""
-    one, other = core.NodeStatus(), core.NodeStatus()
-    one.CopyFrom(left)
-    other.CopyFrom(right)
-    for status in (one, other):
+    left_copy, right_copy = core.NodeStatus(), core.NodeStatus()
+    left_copy.CopyFrom(left)
+    right_copy.CopyFrom(right)
+    for status in (left_copy, right_copy):
         for condition in status.conditions:
             condition.ClearField("lastHeartbeatTime")
-    return one == other
+    return left_copy == right_copy
 
 
 def health_of(version: cri.VersionResponse, status: cri.StatusResponse) -> RuntimeHealth:
-    """The runtime's health from its answers to Version and Status."""
-    false = [c for c in status.status.conditions if not c.status and c.type in ("RuntimeReady", "NetworkReady")]
-    problem = "; ".join(f"{c.type}=false reason:{c.reason} message:{c.message}" for c in false)
+    """The runtime's health from its responses to Version and Status."""
+    failing = [c for c in status.status.conditions if not c.status and c.type in ("RuntimeReady", "NetworkReady")]
+    problem = "; ".join(f"{c.type}=false reason:{c.reason} message:{c.message}" for c in failing)
     name = f"{version.runtime_name}://{version.runtime_version.removeprefix('v')}"
     return RuntimeHealth(name, problem, tuple(status.runtime_handlers))
 
 
-def _give_range(node: core.Node, pod_cidr: str) -> None:
-    """Write the range of a node whose runtime has one already. It cannot change later."""
+def _set_pod_cidr(node: core.Node, pod_cidr: str) -> None:
+    """Set the pod CIDR of a node whose runtime already has one. It cannot change later."""
     if pod_cidr and not node.spec.podCIDR:
         node.spec.podCIDR = pod_cidr
         node.spec.podCIDRs[:] = [pod_cidr]
 
 
 class NodeReporter:
-    """Registers the node and keeps its status and lease fresh."""
+    """Registers the node, and keeps its status and lease up to date."""
 
     def __init__(
         self,
@@ -226,7 +226,7 @@ class NodeReporter:
         now: Callable[[], float] = time.time,
         network: PodNetwork | None = None,
     ) -> None:
-        """``network``: for a runtime that must be given one."""
+        """``network``: for a runtime whose pod network the kubelet must configure."""
         self._network = network
         self.client, self.runtime, self.identity, self.machine = client, runtime, identity, machine
         self.now = now
@@ -241,11 +241,11 @@ class NodeReporter:
         self._images: list[core.ContainerImage] = []
         self._runtime_cidr = self._range_problem = ""
         self._registered_at = 0.0
-        self._heard_at = -RUNTIME_GRACE_S
+        self._runtime_seen_at = -RUNTIME_GRACE_S
         self._changed = asyncio.Event()
 
     def poke(self) -> None:
-        """Report at once: something in the status may have changed."""
+        """Report immediately: something in the status may have changed."""
         self._changed.set()
 
     async def run(self) -> None:
@@ -260,7 +260,7 @@ class NodeReporter:
             try:
                 await self._report()
                 if not self._runtime_cidr and self.now() - self._registered_at < HEARTBEAT_S:
-                    wait_s = RETRY_S  # the control plane is about to give the new node its range
+                    wait_s = RETRY_S  # the control plane is about to allocate the new node's pod CIDR
             except errors.ApiError as err:
                 log.info("cannot report node status", extra={"node": self.identity.name, "cause": err.message})
                 self.node, wait_s = None, RETRY_S
@@ -274,7 +274,7 @@ class NodeReporter:
     async def _report(self) -> None:
         """Write the status if it differs from the API's: a controller may have marked the node as unreachable."""
         self.node = await (self._read() if self.node is not None else self._register())
-        await self._tell_runtime(self.node.spec.podCIDR)
+        await self._update_runtime_cidr(self.node.spec.podCIDR)
         await self._list_images()
         now, health = self.now(), await self._health()
         due = not 0 <= now - self._reported_at < STATUS_EVERY_S
@@ -282,7 +282,7 @@ class NodeReporter:
         if due or not same_but_heartbeat(changed.status, self.node.status):
             try:
                 self.node = await self.client.update_status(changed)
-            except (errors.Conflict, errors.Forbidden):  # such as a changed taint, which Kubernetes calls forbidden
+            except (errors.Conflict, errors.Forbidden):  # such as a changed taint, for which Kubernetes returns 403
                 newest = await self.client.get(core.Node, self.identity.name)
                 self.node = await self.client.update_status(self._changed_node(newest, health, now))
             self._reported_at = now
@@ -311,28 +311,28 @@ class NodeReporter:
         annotations = {MACHINE: self.identity.machine_ip, RELEASE: self.identity.release, TUNNEL: self.identity.tunnel}
         node.metadata.annotations.update({name: text for name, text in annotations.items() if text})
         node.metadata.annotations[RESTRICTED] = "true"
-        _give_range(node, self.identity.pod_cidr)
+        _set_pod_cidr(node, self.identity.pod_cidr)
         now, health = self.now(), await self._health()
         try:
-            # With its status: the control plane need not take it for a node that is not ready, and taint it.
+            # Include the status, so that the control plane does not consider the node not ready and taint it.
             created = await self.client.create(self._changed_node(node, health, now))
             log.info("registered node", extra={"node": self.identity.name})
             self._reported_at = self._registered_at = now
             return created
         except errors.AlreadyExists:
             existing = await self.client.get(core.Node, self.identity.name)
-        wanted: core.Node = meta.copy_of(existing)
-        wanted.metadata.labels.pop(ROOTLESS, None)
-        wanted.metadata.labels.update(labels)
-        wanted.metadata.annotations.pop(TUNNEL, None)
-        wanted.metadata.annotations.update(node.metadata.annotations)
-        _give_range(wanted, self.identity.pod_cidr)
-        return existing if wanted == existing else await self.client.update(wanted)
+        desired: core.Node = meta.copy_of(existing)
+        desired.metadata.labels.pop(ROOTLESS, None)
+        desired.metadata.labels.update(labels)
+        desired.metadata.annotations.pop(TUNNEL, None)
+        desired.metadata.annotations.update(node.metadata.annotations)
+        _set_pod_cidr(desired, self.identity.pod_cidr)
+        return existing if desired == existing else await self.client.update(desired)
 
-    async def _tell_runtime(self, pod_cidr: str) -> None:
-        """Tell the runtime the range of pod addresses that the control plane has given this node.
+    async def _update_runtime_cidr(self, pod_cidr: str) -> None:
+        """Pass the pod CIDR that the control plane has allocated to this node to the runtime.
 
-        A node whose runtime refuses it is not ready: its pods would get addresses that belong to another node.
+        A node whose runtime rejects it is not ready: its pods would get addresses that belong to another node.
         """
         if pod_cidr and pod_cidr != self._runtime_cidr:
             network = cri.NetworkConfig(pod_cidr=pod_cidr)
@@ -346,17 +346,17 @@ class NodeReporter:
                 self._runtime_cidr = pod_cidr
             except (RuntimeFailed, OSError) as err:
                 if not (isinstance(err, RuntimeFailed) and err.unavailable):
-                    self._range_problem = f"the runtime refuses the range of pod addresses {pod_cidr}: {err}"
-                log.warning("the runtime does not take the range of pod addresses", extra={"cause": str(err)})
+                    self._range_problem = f"the runtime rejected the pod CIDR {pod_cidr}: {err}"
+                log.warning("cannot set the pod CIDR in the runtime", extra={"cause": str(err)})
 
     async def _health(self) -> RuntimeHealth:
         try:
             version, status = await self.runtime.version(), await self.runtime.status()
         except RuntimeFailed as err:
-            if self.now() - self._heard_at < RUNTIME_GRACE_S:
+            if self.now() - self._runtime_seen_at < RUNTIME_GRACE_S:
                 return replace(self._last_health, problem=self._range_problem)
             return replace(self._last_health, problem=f"container runtime is down: {err}")
-        self._last_health, self._heard_at = health_of(version, status), self.now()
+        self._last_health, self._runtime_seen_at = health_of(version, status), self.now()
         return replace(self._last_health, problem=self._range_problem or self._last_health.problem)
 
     async def _renew_lease(self) -> None:
@@ -371,21 +371,21 @@ class NodeReporter:
             await asyncio.sleep(wait_s)
 
     async def _renew(self) -> None:
-        """Renew the lease as this kubelet has written it last. Read it only if somebody else has written it since."""
+        """Renew the lease from the last written version. Read it only if another client has written it since."""
         lease, self._lease = self._lease, None
         if lease is not None:
             with suppress(errors.Conflict, errors.NotFound):
-                self._lease = await self.client.update(self._claimed(lease))
+                self._lease = await self.client.update(self._with_renewal(lease))
                 return
         try:
             lease = await self.client.get(Lease, self.identity.name, namespace=LEASE_NAMESPACE)
         except errors.NotFound:
-            self._lease = await self.client.create(self._claimed(Lease()))
+            self._lease = await self.client.create(self._with_renewal(Lease()))
         else:
-            self._lease = await self.client.update(self._claimed(lease))
+            self._lease = await self.client.update(self._with_renewal(lease))
 
-    def _claimed(self, lease: Lease) -> Lease:
-        """The lease, renewed now. It ends with the node: the garbage collector deletes it."""
+    def _with_renewal(self, lease: Lease) -> Lease:
+        """The lease, renewed now. The node owns it, so the garbage collector deletes it with the node."""
         lease.metadata.name, lease.metadata.namespace = self.identity.name, LEASE_NAMESPACE
         if self.node is not None and not lease.metadata.ownerReferences:
             node = self.node.metadata

@@ -1,8 +1,8 @@
-"""Renew the certificates of a node before they expire, without a restart.
+"""Certificate rotation: renews the certificates of a node before they expire, without a restart.
 
-The kubelet asks the API for a new certificate when four fifths of the old one's life are over, when the machine has a
-new address, or when the clock was set back to before the certificate's validity. Servers and clients use the new files
-for their next connections.
+The kubelet requests a new certificate when 80% of the old one's lifetime has passed, when the host has a new address,
+or when the clock was set back to before the certificate's validity. Servers and clients use the new files for their
+next connections.
 """
 
 import asyncio
@@ -30,17 +30,17 @@ SIGNING_S = 300.0
 
 @dataclass(frozen=True)
 class Own:
-    """A certificate of this node: its files, who signs it, and the host names in it."""
+    """A certificate of this node: its files, its signer, and the host names in it."""
 
     cert: Path
     key: Path
     signer: str
     hosts: Sequence[str] = ()
     address: str = ""
-    """The one of ``hosts`` without which the certificate is of no use."""
+    """The entry of ``hosts`` that the certificate must contain to be usable."""
 
     def renew_at(self) -> float:
-        """When it should be renewed, in seconds since 1970. Raises OSError, ValueError."""
+        """When it should be renewed, as Unix time. Raises OSError, ValueError."""
         certificate = x509.load_pem_x509_certificate(self.cert.read_bytes())
         if self.address and not nodecertificates.is_for(certificate, self.address):
             return 0.0
@@ -48,35 +48,35 @@ class Own:
         return 0.0 if time.time() < begin else begin + SHARE * (end - begin)
 
 
-async def run_rotation(client: Client, node: str, own: Own) -> None:
+async def run_rotation(client: Client, node: str, certificate: Own) -> None:
     """Keep a certificate valid until cancelled."""
     retry_s = RETRY_S_MIN
     while True:
         try:
-            if own.renew_at() <= time.time():
-                await renew(client, node, own)
-            if (wait_s := own.renew_at() - time.time()) <= 0:
+            if certificate.renew_at() <= time.time():
+                await renew(client, node, certificate)
+            if (wait_s := certificate.renew_at() - time.time()) <= 0:
                 raise ValueError("the new certificate is due as well: compare this host's clock with the cluster's")
             retry_s = RETRY_S_MIN
         except (errors.ApiError, OSError, ValueError, TimeoutError) as err:
-            facts = {"file": str(own.cert), "cause": str(err) or type(err).__name__}
-            log.warning("cannot renew a certificate of this node, will retry", extra=facts)
+            fields = {"file": str(certificate.cert), "cause": str(err) or type(err).__name__}
+            log.warning("cannot renew a certificate of this node, will retry", extra=fields)
             wait_s, retry_s = retry_s, min(2 * retry_s, RETRY_S_MAX)
         await clock.sleep(wait_s)
 
 
-async def renew(client: Client, node: str, own: Own) -> None:
+async def renew(client: Client, node: str, certificate: Own) -> None:
     """Get a new certificate for a new key, and replace the files. Raises the errors that run_rotation logs."""
     key = nodecertificates.make_key()
-    request = await client.create(nodecertificates.request_for(node, own.signer, key, own.hosts))
+    request = await client.create(nodecertificates.request_for(node, certificate.signer, key, certificate.hosts))
     async with asyncio.timeout(SIGNING_S):
         while not request.status.certificate:
-            if why := nodecertificates.refusal(request):
-                raise ValueError(f"the cluster refuses it: {why}")
+            if denial := nodecertificates.refusal(request):
+                raise ValueError(f"the cluster rejected the request: {denial}")
             await asyncio.sleep(0.5)
             request = await client.get(CertificateSigningRequest, request.metadata.name)
     # The key file includes the certificate, so that a crash between the two writes loses nothing.
     issued = request.status.certificate
-    for path, content in ((own.key, nodecertificates.to_pem(key) + issued), (own.cert, issued)):
+    for path, content in ((certificate.key, nodecertificates.to_pem(key) + issued), (certificate.cert, issued)):
         replace_file(path, content, 0o600, durable=True)
-    log.info("renewed a certificate of this node", extra={"file": str(own.cert)})
+    log.info("renewed a certificate of this node", extra={"file": str(certificate.cert)})

@@ -12,7 +12,7 @@ from protos.k8s import core_v1_pb2 as core
 
 
 class HookFailed(Exception):
-    """The hook failed; the text says why."""
+    """A lifecycle hook failed."""
 
 
 async def run_hook(
@@ -47,7 +47,7 @@ async def _get(http: Http, url: str, headers: dict[str, str]) -> None:
 
 
 async def _exec(command: list[str], container_id: str, runtime: Runtime) -> None:
-    answer = await runtime.call("ExecSync", cri.ExecSyncRequest(container_id=container_id, cmd=command), None)
-    if answer.exit_code:
-        output = (answer.stderr or answer.stdout)[:1024].decode(errors="replace").strip()
-        raise HookFailed(f"command '{' '.join(command)}' exited with {answer.exit_code}: {output}")
+    response = await runtime.call("ExecSync", cri.ExecSyncRequest(container_id=container_id, cmd=command), None)
+    if response.exit_code:
+        output = (response.stderr or response.stdout)[:1024].decode(errors="replace").strip()
+        raise HookFailed(f"command '{' '.join(command)}' exited with {response.exit_code}: {output}")

@@ -1,6 +1,6 @@
-"""The kubelet's HTTP client for probes, hooks and the runtime's streams, created at its first use.
+"""The kubelet's HTTP client for probes, hooks and the runtime's streams, created on first use.
 
-aiohttp would take most of the memory of a kubelet that does not need it, and most nodes run long without it.
+aiohttp would take most of the memory of a kubelet that does not need it, and most nodes rarely do.
 """
 
 from pathlib import Path
@@ -11,7 +11,7 @@ if TYPE_CHECKING:
     import aiohttp
 
 PAGE_S = 10.0
-"""How long a page may take, seconds."""
+"""The timeout for fetching a page, seconds."""
 
 
 class Http:
@@ -35,13 +35,13 @@ class Http:
 
     def get(self, url: str, **options: Any) -> Any:
         """See aiohttp's ClientSession. Raises http_error(), OSError."""
-        return self._opened().get(url, **options)
+        return self._get_session().get(url, **options)
 
     def ws_connect(self, url: str, **options: Any) -> Any:
         """See aiohttp's ClientSession. Raises http_error(), OSError."""
-        return self._opened().ws_connect(url, **options)
+        return self._get_session().ws_connect(url, **options)
 
-    def _opened(self) -> "aiohttp.ClientSession":
+    def _get_session(self) -> "aiohttp.ClientSession":
         import aiohttp
 
         if self._session is None:
@@ -51,7 +51,7 @@ class Http:
 
 
 async def page_of(endpoint: str, path: str) -> str:
-    """A page that the server at a unix socket has beside its gRPC services. Raises OSError if it has none."""
+    """Fetch a page that the server at a unix socket serves next to its gRPC services. Raises OSError if it has none."""
     import aiohttp
 
     connector = aiohttp.UnixConnector(endpoint.removeprefix("unix:").removeprefix("//"))
@@ -59,8 +59,8 @@ async def page_of(endpoint: str, path: str) -> str:
     try:
         async with (
             aiohttp.ClientSession(connector=connector, timeout=timeout, raise_for_status=True) as session,
-            session.get(f"http://localhost{path}") as answer,
+            session.get(f"http://localhost{path}") as response,
         ):
-            return await answer.text()
+            return await response.text()
     except aiohttp.ClientError as err:
         raise OSError(f"the runtime at {endpoint} has no page {path}: {err}") from err

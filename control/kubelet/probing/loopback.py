@@ -1,7 +1,7 @@
 """Sends probes and hooks for ``localhost`` to the node's host network, if that is not the kubelet's own network.
 
-hostNetwork pods often listen on 127.0.0.1 only, and name it as the ``host`` of their probes. aiohttp cannot be told
-where to create its sockets, so such a request runs in an event loop of its own, in a thread inside the namespace.
+hostNetwork pods often listen on 127.0.0.1 only, and name it as the ``host`` of their probes. aiohttp has no option for
+the network namespace of its sockets, so such a request runs in its own event loop, in a thread inside the namespace.
 """
 
 import asyncio
@@ -36,7 +36,11 @@ async def _run_in(path: Path, request: Callable[[Http], Awaitable[T]]) -> T:
             return await sending
 
     def run() -> T:
-        with asyncio.Runner(loop_factory=lambda: loop) as runner, netns.opened(path) as there, netns.entered(there):
+        with (
+            asyncio.Runner(loop_factory=lambda: loop) as runner,
+            netns.opened(path) as namespace,
+            netns.entered(namespace),
+        ):
             return runner.run(send())
 
     thread = ThreadPoolExecutor(1, "loopback")

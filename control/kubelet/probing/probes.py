@@ -36,14 +36,14 @@ Tell = Callable[[core.Container, str, str], None]
 
 @dataclass(frozen=True)
 class Streak:
-    """A probe's overall result, which changes only after enough equal answers in a row."""
+    """A probe's overall result, which changes only after enough equal results in a row."""
 
     result: bool
     successes: int = 0
     failures: int = 0
 
     def after(self, ok: bool, success_threshold: int, failure_threshold: int) -> "Streak":
-        """The streak after one more answer."""
+        """The streak after one more result."""
         successes, failures = (self.successes + 1, 0) if ok else (0, self.failures + 1)
         result = self.result
         if successes >= success_threshold:
@@ -63,22 +63,28 @@ class Answer:
 
 
 class Prober:
-    """Probes running containers, one task for each. ``tell`` gets failures, ``warn`` warnings of passed probes."""
+    """Probes running containers, one task for each. ``on_failure`` gets failures, ``warn`` the warnings of passes."""
 
     def __init__(
-        self, runtime: Runtime, http: Http, changed: Callable[[], None], tell: Tell, warn: Tell | None = None
+        self, runtime: Runtime, http: Http, changed: Callable[[], None], on_failure: Tell, warn: Tell | None = None
     ) -> None:
-        self._runtime, self._http, self._changed, self._tell, self._warn = runtime, http, changed, tell, warn
+        self._runtime, self._http, self._changed, self._on_failure, self._warn = (
+            runtime,
+            http,
+            changed,
+            on_failure,
+            warn,
+        )
         self._tasks: dict[str, asyncio.Task[None]] = {}
         self.results: dict[str, Probed] = {}
         self.answers: Counter[tuple[str, str, str]] = Counter()
         """How often each probe had which result, by container and kind: for metrics."""
-        self._is_leaving = False
+        self._is_terminating = False
 
     def sync(self, pod: core.Pod, running: Mapping[str, Container], ip: str, tasks: asyncio.TaskGroup) -> None:
-        """Probe exactly the containers in ``running`` (by name). Of a deleted pod, only the readiness matters: services
-        may still lead to it, if they have no other pod."""
-        self._is_leaving = meta.is_deleting(pod)
+        """Probe exactly the containers in ``running`` (by name). For a terminating pod only readiness matters, because
+        services that have no other pod may still route to it."""
+        self._is_terminating = meta.is_deleting(pod)
         live = {container.id for container in running.values()}
         for container_id in [known for known in self._tasks if known not in live]:
             self._tasks.pop(container_id).cancel()
@@ -86,7 +92,7 @@ class Prober:
         for spec in (*pod.spec.initContainers, *pod.spec.containers):
             container = running.get(spec.name)
             if container is not None and container.id not in self._tasks and _has_probe(spec):
-                self.results[container.id] = _first(pod, spec, container)
+                self.results[container.id] = _initial_state(pod, spec, container)
                 probing = self._probe(spec, container, ip)
                 self._tasks[container.id] = tasks.create_task(probing, name=f"probe-{spec.name}")
 
@@ -100,21 +106,21 @@ class Prober:
         waits = spec.HasField("startupProbe") and not self.results[container.id].started
         if waits and not await self._until_started(spec, container, ip):
             return
-        async with asyncio.TaskGroup() as both:
+        async with asyncio.TaskGroup() as tasks:
             if spec.HasField("livenessProbe"):
-                both.create_task(self._follow(spec, container, ip, "Liveness", spec.livenessProbe))
+                tasks.create_task(self._follow(spec, container, ip, "Liveness", spec.livenessProbe))
             if spec.HasField("readinessProbe"):
-                both.create_task(self._follow(spec, container, ip, "Readiness", spec.readinessProbe))
+                tasks.create_task(self._follow(spec, container, ip, "Readiness", spec.readinessProbe))
 
     async def _until_started(self, spec: core.Container, container: Container, ip: str) -> bool:
         probe, streak = spec.startupProbe, Streak(False)
         await asyncio.sleep(probe.initialDelaySeconds)
         while True:
-            answer = await self._ask(spec, container, ip, probe)
-            if self._is_leaving:
+            result = await self._ask(spec, container, ip, probe)
+            if self._is_terminating:
                 return False
-            streak = streak.after(answer.ok, 1, probe.failureThreshold or 3)
-            self._report(spec, "Startup", answer)
+            streak = streak.after(result.ok, 1, probe.failureThreshold or 3)
+            self._report(spec, "Startup", result)
             if streak.result:
                 self._set(container, started=True)
                 return True
@@ -128,11 +134,11 @@ class Prober:
         streak = Streak(self.results[container.id].ready if readiness else True)
         await asyncio.sleep(probe.initialDelaySeconds)
         while True:
-            answer = await self._ask(spec, container, ip, probe)
-            if self._is_leaving and not readiness:
+            result = await self._ask(spec, container, ip, probe)
+            if self._is_terminating and not readiness:
                 return
-            streak = streak.after(answer.ok, probe.successThreshold or 1, probe.failureThreshold or 3)
-            self._report(spec, kind, answer)
+            streak = streak.after(result.ok, probe.successThreshold or 1, probe.failureThreshold or 3)
+            self._report(spec, kind, result)
             if readiness:
                 self._set(container, ready=streak.result)
             elif not streak.result:
@@ -140,12 +146,12 @@ class Prober:
                 return
             await asyncio.sleep(probe.periodSeconds or 10)
 
-    def _report(self, spec: core.Container, kind: str, answer: Answer) -> None:
-        self.answers[spec.name, kind, "successful" if answer.ok else "failed"] += 1
-        if not answer.ok:
-            self._tell(spec, kind, answer.message)
-        elif answer.message and self._warn is not None:
-            self._warn(spec, kind, answer.message)
+    def _report(self, spec: core.Container, kind: str, result: Answer) -> None:
+        self.answers[spec.name, kind, "successful" if result.ok else "failed"] += 1
+        if not result.ok:
+            self._on_failure(spec, kind, result.message)
+        elif result.message and self._warn is not None:
+            self._warn(spec, kind, result.message)
 
     def _set(self, container: Container, **changes: object) -> None:
         old = self.results.get(container.id)
@@ -175,11 +181,11 @@ class Prober:
     async def _exec(self, container: Container, command: list[str], timeout_s: int) -> Answer:
         request = cri.ExecSyncRequest(container_id=container.id, cmd=command, timeout=timeout_s)
         try:
-            answer = await self._runtime.call("ExecSync", request, timeout_s + 1)
+            response = await self._runtime.call("ExecSync", request, timeout_s + 1)
         except RuntimeFailed as err:
             return Answer(err.unavailable, "" if err.unavailable else str(err))
-        output = (answer.stdout + answer.stderr)[:OUTPUT_MAX].decode(errors="replace").strip()
-        return Answer(True) if answer.exit_code == 0 else Answer(False, output or f"exit code {answer.exit_code}")
+        output = (response.stdout + response.stderr)[:OUTPUT_MAX].decode(errors="replace").strip()
+        return Answer(True) if response.exit_code == 0 else Answer(False, output or f"exit code {response.exit_code}")
 
     async def _http_get(self, spec: core.Container, action: core.HTTPGetAction, ip: str) -> Answer:
         url = http_url(action, ip, port_number(spec, action.port))
@@ -196,9 +202,9 @@ def _has_probe(spec: core.Container) -> bool:
     return any(spec.HasField(name) for name in ("livenessProbe", "readinessProbe", "startupProbe"))
 
 
-def _first(pod: core.Pod, spec: core.Container, container: Container) -> Probed:
-    """The state before the first answer: neither ready nor started, if there are probes for that, unless an earlier
-    kubelet reported this instance so.
+def _initial_state(pod: core.Pod, spec: core.Container, container: Container) -> Probed:
+    """The state before the first probe: neither ready nor started, if there are probes for that, unless an earlier
+    kubelet reported this instance as such.
     """
     reported = (*pod.status.initContainerStatuses, *pod.status.containerStatuses)
     known = next((s for s in reported if s.containerID.endswith(container.id)), None)
@@ -215,9 +221,9 @@ def _grace(probe: core.Probe) -> int | None:
 def http_url(action: core.HTTPGetAction, ip: str, port: int) -> str:
     """The URL of an httpGet action: on the pod's address unless the action names another host."""
     host = action.host or ip
-    shown = f"[{host}]" if ":" in host else host
+    url_host = f"[{host}]" if ":" in host else host
     path = action.path if action.path.startswith("/") else f"/{action.path}"
-    return f"{(action.scheme or 'HTTP').lower()}://{shown}:{port}{path}"
+    return f"{(action.scheme or 'HTTP').lower()}://{url_host}:{port}{path}"
 
 
 def port_number(spec: core.Container, port: IntOrString) -> int:
@@ -242,10 +248,10 @@ async def _grpc_health(ip: str, action: core.GRPCAction) -> Answer:
     host = f"[{ip}]" if ":" in ip else ip
     async with grpc.aio.insecure_channel(f"{host}:{action.port}", [("grpc.enable_http_proxy", 0)]) as channel:
         try:
-            answer = await health_pb2_grpc.HealthStub(channel).Check(
+            response = await health_pb2_grpc.HealthStub(channel).Check(
                 health_pb2.HealthCheckRequest(service=action.service)
             )
         except grpc.aio.AioRpcError as err:
             return Answer(False, err.details() or err.code().name)
-    ok = answer.status == health_pb2.HealthCheckResponse.SERVING
+    ok = response.status == health_pb2.HealthCheckResponse.SERVING
     return Answer(ok, "" if ok else "service unhealthy (responded with status not SERVING)")

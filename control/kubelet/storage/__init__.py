@@ -1,1 +1,1 @@
-"""The volumes of pods on this node's disk."""
+"""The volumes of pods: on this node's disk, on NFS, and from CSI drivers."""

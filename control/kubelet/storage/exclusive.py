@@ -1,7 +1,7 @@
-"""Gives each ReadWriteOncePod volume to one pod of the node at a time.
+"""Enforces ReadWriteOncePod: only one pod of the node may hold such a volume at a time.
 
-The scheduler does the same for the cluster, but it does not see pods that name their node, and it forgets a pod that is
-deleted by force while its containers still run. A pod holds a volume by an empty file in its directory, which a
+The scheduler does the same for the cluster, but it does not see pods that set ``nodeName``, and it forgets a pod that
+is force-deleted while its containers still run. A pod holds a volume by an empty file in its directory, which a
 restarted kubelet finds again.
 """
 
@@ -29,5 +29,5 @@ def acquire(pod_dir: Path, volumes: Iterable[core.PersistentVolume | None]) -> s
 
 
 def release(pod_dir: Path) -> None:
-    """Give up the volumes of a pod whose containers have all exited."""
+    """Release the volumes of a pod whose containers have all exited."""
     shutil.rmtree(pod_dir / HELD, ignore_errors=True)

@@ -9,7 +9,7 @@ from knarr.linux.mount import mount, umount2
 
 
 def bind(source: str, target: Path, name: str) -> None:
-    """Bind-mount ``source`` on ``target``. An error says ``name`` for the source."""
+    """Bind-mount ``source`` on ``target``. Errors refer to the source as ``name``."""
     try:
         mount(source, str(target), "", MS_BIND)
     except OSError as err:
@@ -19,7 +19,7 @@ def bind(source: str, target: Path, name: str) -> None:
 def mount_tmpfs(target: Path, size_bytes: int) -> None:
     """Mount a tmpfs of at most ``size_bytes`` on ``target`` (0: the kernel's default, half of the memory).
 
-    The kernel must not swap it to disk: people keep secrets in it. Linux before 6.4 does not have this option.
+    The kernel must not swap it to disk, because it may hold secrets. Linux before 6.4 does not have this option.
     """
     size = f"size={size_bytes}" if size_bytes else ""
     try:
@@ -47,14 +47,14 @@ def is_mounted(target: Path) -> bool:
         return False
 
 
-def mount_points_in(folder: Path) -> list[Path]:
-    """The entries of ``folder`` on which something is mounted.
+def mount_points_in(directory: Path) -> list[Path]:
+    """The entries of ``directory`` on which something is mounted.
 
-    The kernel's table says so. A look at the entries themselves would block while an NFS server is down.
+    This reads the kernel's mount table. Checking the entries themselves would block while an NFS server is down.
     """
     rows = Path("/proc/self/mountinfo").read_bytes().splitlines()
     points = {os.fsdecode(row.split(b" ")[4].decode("unicode_escape").encode("latin-1")) for row in rows}
-    return [entry for entry in folder.glob("*") if str(folder.resolve() / entry.name) in points]
+    return [entry for entry in directory.glob("*") if str(directory.resolve() / entry.name) in points]
 
 
 def _mount_id(path: Path) -> str:

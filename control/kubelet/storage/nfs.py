@@ -1,6 +1,6 @@
-"""Mounts the NFS volumes of pods, with the machine's ``mount`` and its helper ``mount.nfs``.
+"""Mounts the NFS volumes of pods, with the host's ``mount`` and its helper ``mount.nfs``.
 
-Nothing here looks at a mounted directory: that would block while its server is down. ``Volumes`` unmounts them.
+Nothing here accesses a mounted directory, which would block while its server is down. ``Volumes`` unmounts them.
 """
 
 import asyncio
@@ -49,12 +49,12 @@ async def mount(pod: core.Pod, claimed: Claimed, volumes: Path) -> dict[str, str
 async def _mount(share: str, options: list[str], target: Path) -> str:
     """Run ``mount``; returns why it failed, or ""."""
     if share.startswith("-"):  # the helper would read it as an option
-        return "the server is no host name or address"
+        return "the server is not a host name or address"
     try:
         async with asyncio.timeout(MOUNT_S):
-            done = await programs.run(["mount", "-t", "nfs", "-o", ",".join(options) or "defaults", share, target])
+            result = await programs.run(["mount", "-t", "nfs", "-o", ",".join(options) or "defaults", share, target])
     except TimeoutError:
-        return f"the server did not answer in {MOUNT_S:.0f} s"
-    if done.returncode and not shutil.which("mount.nfs", path="/sbin:/usr/sbin"):
+        return f"the server did not respond within {MOUNT_S:.0f} s"
+    if result.returncode and not shutil.which("mount.nfs", path="/sbin:/usr/sbin"):
         return "this node has no mount.nfs: install the package nfs-common (Debian, Ubuntu) or nfs-utils"
-    return (done.stderr.decode(errors="replace").strip() or "mount failed") if done.returncode else ""
+    return (result.stderr.decode(errors="replace").strip() or "mount failed") if result.returncode else ""

@@ -27,9 +27,9 @@ class Provisioner:
     def __init__(self, client: Client, recorder: EventRecorder, node: str, root: Path) -> None:
         self.client, self.recorder, self.node, self.root = client, recorder, node, root
         self.queue = WorkQueue()
-        own = f"{claims.NODE_FIELD}={node}"
-        self.claims = Informer(client, core.PersistentVolumeClaim, field_selector=own)
-        self.volumes = Informer(client, core.PersistentVolume, field_selector=own)
+        selector = f"{claims.NODE_FIELD}={node}"
+        self.claims = Informer(client, core.PersistentVolumeClaim, field_selector=selector)
+        self.volumes = Informer(client, core.PersistentVolume, field_selector=selector)
         self.claims.add_handler(self._claim_changed)
         self.volumes.add_handler(self._volume_changed)
 
@@ -44,20 +44,20 @@ class Provisioner:
                 await self._next()
 
     def _claim_changed(self, old: core.PersistentVolumeClaim | None, new: core.PersistentVolumeClaim | None) -> None:
-        if new is not None and self._wants_volume(new):
+        if new is not None and self._needs_volume(new):
             self.queue.add(f"make {meta.key(new)}")
 
-    def _wants_volume(self, claim: core.PersistentVolumeClaim) -> bool:
+    def _needs_volume(self, claim: core.PersistentVolumeClaim) -> bool:
         return claims.selected_node(claim) == self.node and not claim.spec.volumeName and not meta.is_deleting(claim)
 
     def _volume_changed(self, old: core.PersistentVolume | None, new: core.PersistentVolume | None) -> None:
-        if new is not None and self._is_refuse(new):
+        if new is not None and self._is_reclaimable(new):
             self.queue.add(f"remove {new.metadata.name}")
 
-    def _is_refuse(self, volume: core.PersistentVolume) -> bool:
-        ours = volume.spec.persistentVolumeSource.local.path == str(self.root / volume.metadata.name)
+    def _is_reclaimable(self, volume: core.PersistentVolume) -> bool:
+        is_local = volume.spec.persistentVolumeSource.local.path == str(self.root / volume.metadata.name)
         released = volume.status.phase == "Released" and volume.spec.persistentVolumeReclaimPolicy == "Delete"
-        return ours and released and claims.node_of(volume) == self.node
+        return is_local and released and claims.node_of(volume) == self.node
 
     async def _next(self) -> None:
         key = await self.queue.get()
@@ -73,7 +73,7 @@ class Provisioner:
 
     async def _make(self, key: str) -> None:
         claim = self.claims.get(key)
-        if claim is None or not self._wants_volume(claim):
+        if claim is None or not self._needs_volume(claim):
             return
         try:
             storage_class = await self.client.get(StorageClass, claim.spec.storageClassName)
@@ -105,7 +105,7 @@ class Provisioner:
 
     async def _remove(self, name: str) -> None:
         volume = self.volumes.get(name)
-        if volume is None or not self._is_refuse(volume):
+        if volume is None or not self._is_reclaimable(volume):
             return
         await asyncio.to_thread(remove_tree, self.root / name)
         with suppress(FileNotFoundError):

@@ -1,4 +1,4 @@
-"""The small JSON files in which the kubelet records what it has given to pods: volumes and devices."""
+"""The small JSON files in which the kubelet records the volumes and devices of pods."""
 
 import json
 from pathlib import Path

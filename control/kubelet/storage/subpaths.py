@@ -29,7 +29,7 @@ def bind_subpath(volume: str, path: str, target: Path) -> None:
         source_fd = _ensure(top, path)
         try:
             _release(target)
-            _make_like(source_fd, target)
+            _create_mount_point(source_fd, target)
             bind(f"/proc/self/fd/{source_fd}", target, path)
         finally:
             os.close(source_fd)
@@ -37,17 +37,17 @@ def bind_subpath(volume: str, path: str, target: Path) -> None:
         os.close(top)
 
 
-def release_subpaths(folder: Path) -> None:
-    """Unmount and remove the targets ``folder/CONTAINER/INDEX``.
+def release_subpaths(directory: Path) -> None:
+    """Unmount and remove the targets ``directory/CONTAINER/INDEX``.
 
     Raises OSError if one cannot be unmounted. It stays then, so that no file of the volume is removed through it.
     """
-    if folder.is_dir():
-        for container in folder.iterdir():
+    if directory.is_dir():
+        for container in directory.iterdir():
             for target in container.iterdir():
                 _release(target)
             container.rmdir()
-        folder.rmdir()
+        directory.rmdir()
 
 
 def _release(target: Path) -> None:
@@ -57,7 +57,7 @@ def _release(target: Path) -> None:
         target.rmdir() if target.is_dir() else target.unlink()
 
 
-def _make_like(source_fd: int, target: Path) -> None:
+def _create_mount_point(source_fd: int, target: Path) -> None:
     target.parent.mkdir(parents=True, exist_ok=True, mode=0o750)
     if stat.S_ISDIR(os.fstat(source_fd).st_mode):
         target.mkdir()
@@ -70,11 +70,11 @@ def _ensure(top: int, path: str) -> int:
     mode = stat.S_IMODE(os.fstat(top).st_mode)
     parts = [part for part in path.split("/") if part not in ("", ".")]
     for depth in range(1, len(parts)):
-        os.close(_open_or_make(top, parts[:depth], mode))
-    return _open_or_make(top, parts, mode)
+        os.close(_open_or_create(top, parts[:depth], mode))
+    return _open_or_create(top, parts, mode)
 
 
-def _open_or_make(top: int, parts: list[str], mode: int) -> int:
+def _open_or_create(top: int, parts: list[str], mode: int) -> int:
     with suppress(FileNotFoundError):
         return _open(top, "/".join(parts) or ".", os.O_PATH)
     parent = _open(top, "/".join(parts[:-1]) or ".", os.O_RDONLY | os.O_DIRECTORY)

@@ -1,4 +1,4 @@
-"""Asks the API for tokens of a pod's service account."""
+"""Requests tokens for a pod's service account from the API server."""
 
 from control.client import Client, errors
 from control.kubelet.decisions.env import ConfigError
@@ -7,7 +7,7 @@ from protos.k8s.authentication_v1_pb2 import BoundObjectReference, TokenRequest
 
 
 async def request_token(client: Client, pod: core.Pod, audience: str, life_s: int) -> TokenRequest:
-    """A token that is good as long as the pod exists. ``life_s``: 0 for the usual life. Raises ConfigError."""
+    """A token that is only valid while the pod exists. ``life_s``: 0 for the default lifetime. Raises ConfigError."""
     owner = BoundObjectReference(kind="Pod", apiVersion="v1", name=pod.metadata.name, uid=pod.metadata.uid)
     request = TokenRequest(spec={"boundObjectRef": owner, "audiences": [audience] if audience else []})
     if life_s:
@@ -16,4 +16,4 @@ async def request_token(client: Client, pod: core.Pod, audience: str, life_s: in
     try:
         return await client.create_token(pod.metadata.namespace, account, request)
     except errors.ApiError as err:
-        raise ConfigError(f'no token of service account "{account}": {err.message}') from err
+        raise ConfigError(f'cannot get a token for service account "{account}": {err.message}') from err

@@ -56,11 +56,11 @@ def files_of(pod: core.Pod, volume: core.Volume, sources: Sources) -> list[File]
     if source.HasField("configMap"):
         ref = source.configMap
         data = _config_map(ref.localObjectReference.name, ref.optional, sources)
-        return _chosen(data, ref.items, _mode(ref), f"configmap {ref.localObjectReference.name}", ref.optional)
+        return _select_files(data, ref.items, _mode(ref), f"configmap {ref.localObjectReference.name}", ref.optional)
     if source.HasField("secret"):
         secret_ref = source.secret
         secret_data = _secret(secret_ref.secretName, secret_ref.optional, sources)
-        return _chosen(
+        return _select_files(
             secret_data, secret_ref.items, _mode(secret_ref), f"secret {secret_ref.secretName}", secret_ref.optional
         )
     if source.HasField("downwardAPI"):
@@ -92,7 +92,7 @@ def _secret(name: str, optional: bool, sources: Sources) -> dict[str, bytes]:
     return dict(secret.data)
 
 
-def _chosen(
+def _select_files(
     data: Mapping[str, bytes], items: Iterable[core.KeyToPath], mode: int, what: str, optional: bool
 ) -> list[File]:
     chosen = list(items)
@@ -101,13 +101,15 @@ def _chosen(
     files = []
     for item in chosen:
         if item.key in data:
-            files.append(File(_inside(item.path), data[item.key], item.mode if item.HasField("mode") else mode))
+            files.append(
+                File(_require_relative(item.path), data[item.key], item.mode if item.HasField("mode") else mode)
+            )
         elif not optional:
             raise ConfigError(f"{what} references non-existent key: {item.key}")
     return files
 
 
-def _inside(path: str) -> str:
+def _require_relative(path: str) -> str:
     if path.startswith("/") or ".." in path.split("/"):
         raise ConfigError(f"volume path {path} must be relative and stay inside the volume")
     return path
@@ -120,7 +122,7 @@ def _downward(pod: core.Pod, items: Iterable[core.DownwardAPIVolumeFile], mode: 
             text = field_value(pod, item.fieldRef.fieldPath, sources)
         else:
             text = resource_value(pod, pod.spec.containers[0], item.resourceFieldRef, sources.allocatable)
-        files.append(File(_inside(item.path), text.encode(), item.mode if item.HasField("mode") else mode))
+        files.append(File(_require_relative(item.path), text.encode(), item.mode if item.HasField("mode") else mode))
     return files
 
 
@@ -130,12 +132,14 @@ def _projected(pod: core.Pod, projected: core.ProjectedVolumeSource, sources: So
     for source in projected.sources:
         if source.HasField("configMap"):
             name, optional = source.configMap.localObjectReference.name, source.configMap.optional
-            files += _chosen(
+            files += _select_files(
                 _config_map(name, optional, sources), source.configMap.items, mode, f"configmap {name}", optional
             )
         elif source.HasField("secret"):
             name, optional = source.secret.localObjectReference.name, source.secret.optional
-            files += _chosen(_secret(name, optional, sources), source.secret.items, mode, f"secret {name}", optional)
+            files += _select_files(
+                _secret(name, optional, sources), source.secret.items, mode, f"secret {name}", optional
+            )
         elif source.HasField("downwardAPI"):
             files += _downward(pod, source.downwardAPI.items, mode, sources)
         elif source.HasField("serviceAccountToken"):
@@ -143,7 +147,7 @@ def _projected(pod: core.Pod, projected: core.ProjectedVolumeSource, sources: So
             content = sources.tokens[token.audience, token.expirationSeconds].encode()
             user = _user(pod)
             is_private = user >= 0 or group_of(pod) is not None
-            files.append(File(_inside(token.path), content, 0o600 if is_private else mode, user))
+            files.append(File(_require_relative(token.path), content, 0o600 if is_private else mode, user))
         else:
             kind = source.ListFields()[0][0].name if source.ListFields() else "empty"
             raise ConfigError(f"projected volume source {kind} is not supported by this kubelet")
@@ -205,7 +209,7 @@ class Volumes:
         return self.root / uid
 
     def mount(self, pod: core.Pod, sources: Sources) -> dict[str, str]:
-        """Make every volume of ``pod`` and return their host paths by name. Raises ConfigError, OSError.
+        """Set up every volume of ``pod`` and return their host paths by name. Raises ConfigError, OSError.
 
         Images are left out: the runtime mounts them.
         """
@@ -220,7 +224,7 @@ class Volumes:
             path = relocate(source.hostPath.path, self.root.parent)
             return _host_path(core.HostPathVolumeSource(path=str(path), type=source.hostPath.type), volume.name)
         if claim := claims.name_for(pod, volume):
-            return _claimed(claim, sources)
+            return _claim_path(claim, sources)
         path = self.pod_dir(pod.metadata.uid) / "volumes" / volume.name
         files = files_of(pod, volume, sources)
         shift = shift_of(self.pod_dir(pod.metadata.uid))
@@ -229,7 +233,7 @@ class Volumes:
                 write_files(path, files, group_of(pod), shift)
         elif source.HasField("emptyDir") or not source.ListFields():
             with self._writing:
-                _make_empty_dir(path, pod, source.emptyDir, sources, shift)
+                _create_empty_dir(path, pod, source.emptyDir, sources, shift)
         else:
             kind = source.ListFields()[0][0].name
             raise ConfigError(f"volume {volume.name}: {kind} is not supported by this kubelet")
@@ -258,7 +262,7 @@ class Volumes:
         return target
 
     def unmount(self, uid: str) -> None:
-        """Unmount the sub-paths, NFS volumes and volumes in memory of a pod that has ended. Raises OSError."""
+        """Unmount the sub-paths, NFS volumes and volumes in memory of a pod that has terminated. Raises OSError."""
         exclusive.release(self.pod_dir(uid))
         release_subpaths(self.pod_dir(uid) / SUBPATHS)  # they would keep the memory in use
         for path in mount_points_in(self.pod_dir(uid) / "volumes"):
@@ -291,7 +295,7 @@ def memory_size(pod: core.Pod, source: core.EmptyDirVolumeSource, sources: Sourc
     It is the smallest of ``sizeLimit``, the pod's memory limit and the node's memory; 0 if none of them is known.
     """
     if source.medium not in ("", "Memory"):
-        raise ConfigError(f"emptyDir medium {source.medium} is not known: use Memory, HugePages, or none")
+        raise ConfigError(f"emptyDir medium {source.medium} is not supported: use Memory, HugePages, or none")
     if not source.medium:
         return None
     limits = (
@@ -302,7 +306,7 @@ def memory_size(pod: core.Pod, source: core.EmptyDirVolumeSource, sources: Sourc
     return min((limit for limit in limits if limit > 0), default=0)
 
 
-def _give(path: Path, user: int, group: int | None, shift: int) -> None:
+def _set_owner(path: Path, user: int, group: int | None, shift: int) -> None:
     """Set the owner of a file. A user of -1 and a group of None change nothing; see ``shift_of`` for ``shift``."""
     group = -1 if group is None else group
     if shift:
@@ -311,8 +315,10 @@ def _give(path: Path, user: int, group: int | None, shift: int) -> None:
         os.chown(path, *RIGHTS.owner(user, group))
 
 
-def _make_empty_dir(path: Path, pod: core.Pod, source: core.EmptyDirVolumeSource, sources: Sources, shift: int) -> None:
-    """Make an emptyDir on disk, in memory or in huge pages. Raises ConfigError, OSError."""
+def _create_empty_dir(
+    path: Path, pod: core.Pod, source: core.EmptyDirVolumeSource, sources: Sources, shift: int
+) -> None:
+    """Create an emptyDir on disk, in memory or in huge pages. Raises ConfigError, OSError."""
     is_huge = source.medium.startswith(hugepages.MEDIUM)
     try:
         size = hugepages.page_bytes(pod, source.medium) if is_huge else memory_size(pod, source, sources)
@@ -323,7 +329,7 @@ def _make_empty_dir(path: Path, pod: core.Pod, source: core.EmptyDirVolumeSource
         (mount_hugepages if is_huge else mount_tmpfs)(path, size)
     # As in Kubernetes, only a tmpfs is sticky: on disk, containers of different users may replace each other's files.
     mode = 0o1777 if source.medium == "Memory" else 0o777
-    _give(path, -1, group_of(pod), shift)
+    _set_owner(path, -1, group_of(pod), shift)
     if group_of(pod) is not None:
         mode |= stat.S_ISGID
     path.chmod(mode)
@@ -350,7 +356,7 @@ def _host_path(source: core.HostPathVolumeSource, name: str) -> Path:
     return path
 
 
-def _claimed(name: str, sources: Sources) -> Path:
+def _claim_path(name: str, sources: Sources) -> Path:
     """The directory of a claim's volume on this node."""
     volume = sources.claimed.get(name)
     if volume is None:
@@ -372,16 +378,16 @@ def write_files(path: Path, files: Iterable[File], group: int | None = None, shi
     ``group``, if given, owns the files and may read them whatever their mode is.
     """
     path.mkdir(parents=True, exist_ok=True)
-    wanted = list(files)
+    desired = list(files)
     data = path / "..data"
-    if data.is_symlink() and _holds(data, wanted):
+    if data.is_symlink() and _has_content(data, desired):
         return
     fresh = path / f"..{time.time_ns()}"
-    for file in wanted:
+    for file in desired:
         target = fresh / file.path
         target.parent.mkdir(parents=True, exist_ok=True)
         target.write_bytes(file.content)
-        _give(target, file.owner, group, shift)
+        _set_owner(target, file.owner, group, shift)
         target.chmod(file.mode if group is None else file.mode | 0o440)
     fresh.mkdir(exist_ok=True)
     old = path / data.readlink() if data.is_symlink() else None
@@ -389,35 +395,35 @@ def write_files(path: Path, files: Iterable[File], group: int | None = None, shi
     link.unlink(missing_ok=True)
     link.symlink_to(fresh.name)
     link.rename(data)
-    _link_names(path, wanted)
+    _link_names(path, desired)
     if old is not None:
         shutil.rmtree(old, ignore_errors=True)
 
 
-def _holds(data: Path, files: list[File]) -> bool:
-    there = {str(entry.relative_to(data)): entry for entry in data.rglob("*") if entry.is_file()}
-    return set(there) == {file.path for file in files} and all(
-        there[file.path].read_bytes() == file.content for file in files
+def _has_content(data: Path, files: list[File]) -> bool:
+    existing = {str(entry.relative_to(data)): entry for entry in data.rglob("*") if entry.is_file()}
+    return set(existing) == {file.path for file in files} and all(
+        existing[file.path].read_bytes() == file.content for file in files
     )
 
 
 def _link_names(path: Path, files: list[File]) -> None:
     """Create the visible names: links into ``..data``, which need no change when the data changes."""
-    wanted = {file.path.split("/")[0] for file in files}
-    for name in wanted:
+    names = {file.path.split("/")[0] for file in files}
+    for name in names:
         link = path / name
         if not link.is_symlink():
             link.symlink_to(f"..data/{name}")
     for entry in path.iterdir():
-        if not entry.name.startswith("..") and entry.name not in wanted:
+        if not entry.name.startswith("..") and entry.name not in names:
             entry.unlink()
 
 
 def hosts_text(pod: core.Pod, hostname: str, ips: tuple[str, ...], domain: str) -> str:
     """The text of a pod's hosts(5) file. With hostNetwork it begins with the node's."""
     if pod.spec.hostNetwork:
-        of_node = NODE_HOSTS.read_text(errors="replace").splitlines() if NODE_HOSTS.exists() else []
-        return _with_aliases(pod, ["# Kubernetes-managed hosts file (host network).", *of_node])
+        node_lines = NODE_HOSTS.read_text(errors="replace").splitlines() if NODE_HOSTS.exists() else []
+        return _with_aliases(pod, ["# Kubernetes-managed hosts file (host network).", *node_lines])
     lines = [
         "# Kubernetes-managed hosts file.",
         "127.0.0.1\tlocalhost",

@@ -73,10 +73,10 @@ async def test_a_missing_value_says_why(make: Make) -> None:
     alone._answers.clear()
     path = "/apis/external.metrics.k8s.io/v1beta1/namespaces/shop/length"
     for server, type_, source, words in (
-        (alone, "Pods", {"metric": LENGTH}, "install what measures it, such as prometheus-adapter"),
+        (alone, "Pods", {"metric": LENGTH}, "install a metrics adapter, such as prometheus-adapter"),
         (Server(), "Pods", {"metric": LENGTH}, "nothing at /apis/custom.metrics.k8s.io/v1beta2/namespaces/shop/pods"),
         (Server(), "Object", {"metric": LENGTH, "describedObject": described("Nothing")}, "no resource type 'Nothing'"),
-        (Server(**{path: {"items": []}}), "External", {"metric": LENGTH}, "has no value for it now"),
+        (Server(**{path: {"items": []}}), "External", {"metric": LENGTH}, "returned no value for the metric"),
         (Server(**{path: {"items": [{}]}}), "External", {"metric": LENGTH}, "value"),
     ):
         values = await read(make, server, type_, **source)

@@ -108,13 +108,13 @@ def test_memory_counts_from_the_start(autoscaler: Make, web: Make, now: float) -
 
 def test_a_metric_that_tells_nothing_says_why(autoscaler: Make, web: Make, pod: Make, now: float) -> None:
     scaler = autoscaler(("cpu", HALF_REQUESTED))
-    with pytest.raises(Unmeasured, match="no pod that is ready tells how much cpu it uses"):
+    with pytest.raises(Unmeasured, match="no ready pod has reported its cpu usage"):
         asked(scaler, [web("a")], {}, now)
     with pytest.raises(Unmeasured, match="missing request for cpu in container c of Pod a"):
         asked(scaler, [pod("a")], using(now, a="1"), now)
     length = {"metric": {"name": "length"}, "target": {"type": "AverageValue", "averageValue": "10"}}
     waiting = autoscaler(metrics=[{"type": "Pods", "pods": length}])
-    with pytest.raises(Unmeasured, match="no pod that is ready tells how much length it uses") as caught:
+    with pytest.raises(Unmeasured, match="no ready pod has reported its length usage") as caught:
         asked(waiting, [web("a")], using(now, a="1"), now)
     assert caught.value.reason == "FailedGetPodsMetric"
     other = {"name": "cpu", "container": "other", "target": HALF_REQUESTED}

@@ -77,7 +77,7 @@ def test_nobody_gets_rights_beside_those_of_a_node() -> None:
 def test_a_node_answers_at_its_own_addresses(hosts: tuple[str, ...], why: str) -> None:
     asked = request("system:node:c", hosts=hosts)
     assert objection(spec(SERVING, "system:node:c", "system:nodes"), asked, NODES, ["10.96.0.1"]) == why
-    assert "may not answer" in (objection(spec(SERVING, *JOINING), asked, NODES) or "")
+    assert "may not serve" in (objection(spec(SERVING, *JOINING), asked, NODES) or "")
 
 
 @pytest.mark.parametrize("name", ["kubernetes", "kubernetes.default", "kubernetes.default.svc", "hook.shop.svc"])

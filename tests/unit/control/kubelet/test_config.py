@@ -264,7 +264,7 @@ def test_a_pod_may_see_its_whole_name(pod: Any) -> None:
     assert sandbox_config(pod(**own), 0, node).hostname == "db-0"
     assert sandbox_config(pod(**own, setHostnameAsFQDN=True), 0, node).hostname == "db-0.db.default.svc.example.org"
     assert sandbox_config(pod(setHostnameAsFQDN=True), 0, node).hostname == "web", "without a subdomain"
-    with pytest.raises(ConfigError, match="has 87 characters, and the kernel takes 64"):
+    with pytest.raises(ConfigError, match="has 87 characters, but the kernel allows 64"):
         sandbox_config(pod(hostname="a" * 60, subdomain="db", setHostnameAsFQDN=True), 0, node)
 
 

@@ -42,9 +42,9 @@ def test_a_plugins_devices_pass_from_init_containers_to_later_ones_but_not_from_
 @pytest.mark.parametrize(
     ("change", "says"),
     [
-        ({"version": "v1alpha"}, "speaks v1beta1"),
+        ({"version": "v1alpha"}, "supports v1beta1"),
         ({"resource_name": "cpu"}, "extended"),
-        ({"endpoint": "../x"}, "beside"),
+        ({"endpoint": "../x"}, "in the directory of"),
     ],
 )
 def test_a_plugin_that_cannot_work_gets_the_reason(change: dict[str, str], says: str) -> None:

@@ -178,7 +178,7 @@ def test_volumes_that_cannot_be_made_say_why(tmp_path: Path, pod: Any) -> None:
         ({"nfs": {"server": "s", "path": "/"}}, "nfs is not supported"),
         (
             {"emptyDir": {"medium": "HugePages"}},
-            "medium HugePages needs containers that ask",
+            "medium HugePages needs containers that request",
         ),
     ):
         with pytest.raises(ConfigError, match=message):

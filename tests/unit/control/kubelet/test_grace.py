@@ -116,7 +116,7 @@ async def test_a_node_is_not_ready_while_its_runtime_refuses_its_range(tmp_path:
         (RuntimeFailed("", grpc.StatusCode.UNAVAILABLE, "restarting"), ""),
         (
             RuntimeFailed("", grpc.StatusCode.UNKNOWN, "no"),
-            "the runtime refuses the range of pod addresses 10.1.2.0/24: no",
+            "the runtime rejected the pod CIDR 10.1.2.0/24: no",
         ),
         (None, ""),
     ):

@@ -54,9 +54,9 @@ def test_a_volume_has_the_pages_that_containers_ask_for() -> None:
     assert hugepages.page_bytes(pod({}, small), "HugePages") == 2 << 20
     assert hugepages.page_bytes(pod(both), "HugePages-1Gi") == 1 << 30
     for limits, medium, why in (
-        ({}, "HugePages", "ask for none"),
+        ({}, "HugePages", "request none"),
         (both, "HugePages", "hugepages-1Gi, hugepages-2Mi"),
-        (small, "HugePages-1Gi", "asks for hugepages-1Gi"),
+        (small, "HugePages-1Gi", "requests hugepages-1Gi"),
     ):
         with pytest.raises(ValueError, match=why):
             hugepages.page_bytes(pod(limits), medium)

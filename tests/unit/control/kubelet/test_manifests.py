@@ -46,7 +46,7 @@ def test_the_mirror_belongs_to_the_node() -> None:
         (POD.replace("kind: Pod", "kind: Service"), "Service"),
         (POD.replace("image: web:1", "image: ''"), r"spec.containers\[0\].image: Required value"),
         (POD + "  serviceAccountName: robot\n", "serviceaccount robot"),
-        (POD + "  imagePullSecrets: [{name: login}]\n", "objects of the API: secret login"),
+        (POD + "  imagePullSecrets: [{name: login}]\n", "API objects: secret login"),
         (POD + "  volumes: [{name: v, persistentVolumeClaim: {claimName: data}}]\n", "persistentvolumeclaim data"),
     ],
 )

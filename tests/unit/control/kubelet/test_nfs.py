@@ -44,5 +44,5 @@ async def test_a_share_is_mounted_once_and_its_files_outlive_the_pod(
 
 async def test_a_server_that_looks_like_an_option_is_refused(tmp_path: Path, pod: Any) -> None:
     web = pod(volumes=[{"name": "v", "nfs": {"server": "-V", "path": "/"}}])
-    with pytest.raises(ConfigError, match="volume v: cannot mount -V:/: the server is no host name"):
+    with pytest.raises(ConfigError, match="volume v: cannot mount -V:/: the server is not a host name"):
         await nfs.mount(web, {}, tmp_path)

@@ -58,7 +58,7 @@ async def test_a_token_is_requested_again_until_the_clock_of_the_api_server_has_
 
 async def test_a_pod_whose_account_is_gone_says_so(pod: Any) -> None:
     services = SimpleNamespace(client=Api(), now=lambda: 0.0)
-    with pytest.raises(ConfigError, match='of service account "nobody": serviceaccounts "nobody" not found'):
+    with pytest.raises(ConfigError, match='for service account "nobody": serviceaccounts "nobody" not found'):
         await Tokens(services).of(with_token(pod, serviceAccountName="nobody"))  # type: ignore[arg-type]
 
 
