@@ -1,4 +1,4 @@
-"""``python -m cri_runtime.engine``: the container engine of a node. The runtime starts it when it is needed."""
+"""``python -m cri_runtime.engine``: the container engine of a node. The runtime starts it on demand."""
 
 import argparse
 import asyncio
@@ -24,40 +24,42 @@ def parser() -> argparse.ArgumentParser:
     flags.add_argument(
         "--state-dir", type=Path, required=True, metavar="DIR", help="directory for containers, volumes and networks"
     )
-    flags.add_argument("--socket", type=Path, metavar="FILE", help="Unix socket to serve the API on (one in DIR)")
     flags.add_argument(
-        "--idle", type=float, default=IDLE_S, metavar="SECONDS", help="end when not needed for so long (%(default)s)"
+        "--socket", type=Path, metavar="FILE", help="Unix socket to serve the API on (default: a socket in DIR)"
+    )
+    flags.add_argument(
+        "--idle", type=float, default=IDLE_S, metavar="SECONDS", help="exit after being idle this long (%(default)s)"
     )
     add_flags(flags)
     return flags
 
 
-async def _serve(given: argparse.Namespace) -> None:
-    given.state_dir.mkdir(parents=True, exist_ok=True)
-    own = own_socket(given.runtime, given.state_dir)
-    lock = os.open(own.with_suffix(".lock"), os.O_RDWR | os.O_CREAT, 0o600)
-    while True:  # the engine that has the lock may be about to end
+async def _serve(args: argparse.Namespace) -> None:
+    args.state_dir.mkdir(parents=True, exist_ok=True)
+    default_socket = own_socket(args.runtime, args.state_dir)
+    lock = os.open(default_socket.with_suffix(".lock"), os.O_RDWR | os.O_CREAT, 0o600)
+    while True:  # the engine that holds the lock may be about to exit
         try:
             fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
             break
         except BlockingIOError:
             await asyncio.sleep(0.2)
     inherited = [socket.socket(fileno=int(fd)) for fd in os.environ.pop(LISTEN_FDS, "").split()]
-    sockets = inherited or [listen(given.socket or own)]
+    sockets = inherited or [listen(args.socket or default_socket)]
     from cri_runtime.engine.service import serve  # the first client can connect while this loads
 
     gc.freeze()
-    state_dir = given.state_dir.absolute()
-    tls = tls_of(state_dir) if any(each.family != socket.AF_UNIX for each in sockets) else None
-    await serve(given.runtime, state_dir, arguments(given.runtime, state_dir), sockets, tls, given.idle)
+    state_dir = args.state_dir.absolute()
+    tls = tls_of(state_dir) if any(listener.family != socket.AF_UNIX for listener in sockets) else None
+    await serve(args.runtime, state_dir, arguments(args.runtime, state_dir), sockets, tls, args.idle)
 
 
 def main() -> None:
     """Parse the flags and serve."""
-    given = parser().parse_args()
-    configure_logging("engine", given.log_format, given.log_level)
+    args = parser().parse_args()
+    configure_logging("engine", args.log_format, args.log_level)
     os.umask(0o022)  # containers' users must be able to read their volumes
-    run(_serve(given))
+    run(_serve(args))
 
 
 if __name__ == "__main__":

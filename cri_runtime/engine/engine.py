@@ -1,4 +1,4 @@
-"""The engine's parts, put together."""
+"""The Engine class, which creates and connects the engine's components."""
 
 from pathlib import Path
 
@@ -14,7 +14,7 @@ from cri_runtime.engine.volumes import ABOUT, Volumes
 
 
 class Engine:
-    """Everything that the API works on. ``program``: what the runtime starts when a container has ended."""
+    """The components that the API uses. The runtime starts ``program`` when a container exits."""
 
     def __init__(self, runtime: Runtime, state_dir: Path, program: tuple[str, ...]) -> None:
         self.runtime, self.cri, self.images = runtime, runtime.cri, runtime.images
@@ -30,7 +30,7 @@ class Engine:
         self.containers.observers += [self._health, self.streams]
 
     async def recover(self) -> None:
-        """Read the records, look at the runtime, and do what became due while no engine ran.
+        """Read the records, query the runtime, and perform the work that became due while no engine was running.
 
         Raises CallFailed, and UnsupportedVersion before it changes a container, volume or network.
         """
@@ -42,7 +42,7 @@ class Engine:
 
     @property
     def warnings(self) -> list[str]:
-        """What ``docker info`` reports about damaged records."""
+        """The warnings about damaged records that ``docker info`` shows."""
         volumes = [str(volume.data.with_name(ABOUT)) for volume in self.volumes.all() if volume.is_damaged]
         paths = [*self.containers.unreadable, *self.networks.catalog.unreadable, *volumes]
         return [

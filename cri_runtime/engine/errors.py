@@ -1,4 +1,4 @@
-"""The engine's errors, each with its HTTP status. Clients compare the texts, so they are Docker's where it has one."""
+"""The engine's errors and their HTTP statuses. Clients match on the messages, so they follow Docker's if possible."""
 
 from knarr.rpc.calls import CallFailed
 
@@ -10,7 +10,7 @@ class EngineError(Exception):
 
 
 class NotModified(EngineError):
-    """The container is in the requested state already."""
+    """The container is already in the requested state."""
 
     status = 304
 
@@ -52,7 +52,7 @@ class Unsupported(EngineError):
 
 
 class Unavailable(EngineError):
-    """A service that the request needs does not answer."""
+    """A service that the request needs does not respond."""
 
     status = 503
 
@@ -65,15 +65,15 @@ _BY_CODE: dict[str, type[EngineError]] = {
 }
 
 FAILURES = (EngineError, CallFailed, OSError)
-"""What an operation may raise without being wrong itself."""
+"""Errors that callers are expected to handle."""
 
 
 def worded(err: Exception) -> EngineError:
-    """One of FAILURES as the error that a client gets."""
+    """Convert one of EXPECTED_ERRORS to the error that the client receives."""
     if isinstance(err, CallFailed) and "unknown service knarr." in err.details:
         return Unsupported(
-            "the runtime is not ours, so only 'ctl cri' works with it. This needs ours, which ctl starts if you leave "
-            "out --runtime-endpoint and CONTAINER_RUNTIME_ENDPOINT"
+            "the runtime is not knarr's, so only 'ctl cri' works with it. This command requires knarr's runtime, which "
+            "ctl starts if you omit --runtime-endpoint and CONTAINER_RUNTIME_ENDPOINT"
         )
     if isinstance(err, CallFailed):
         if err.code == "UNIMPLEMENTED":
@@ -82,6 +82,6 @@ def worded(err: Exception) -> EngineError:
     return err if isinstance(err, EngineError) else EngineError(str(err))
 
 
-def discard_warning(what: str) -> str:
+def discard_warning(name: str) -> str:
     """The warning for a field or parameter of a request that has no effect."""
-    return f"{what} is not supported by this runtime, and was discarded."
+    return f"{name} is not supported by this runtime, and was discarded."

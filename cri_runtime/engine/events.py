@@ -1,6 +1,6 @@
-"""What has happened to containers, images, volumes and networks. A file keeps the past while no engine runs.
+"""Events of containers, images, volumes and networks. A file preserves recent events while no engine is running.
 
-The file is not synced, so a power cut may lose the last events.
+The file is not synced, so the latest events may be lost in a power failure.
 """
 
 import asyncio
@@ -23,7 +23,7 @@ KEPT = 256
 """How many past events clients can get, as in Docker."""
 LINES_MAX = 4 * KEPT
 UNREAD_MAX = 4096
-"""How many events may wait for a client. Beyond that its stream ends."""
+"""How many unread events a client may have before its stream is closed."""
 KINDS = (
     "container",
     "image",
@@ -48,12 +48,12 @@ class Events:
     def __init__(self, path: Path) -> None:
         """Raises UnsupportedVersion."""
         self._path = path
-        self._past: deque[str] = deque(maxlen=KEPT)
+        self._history: deque[str] = deque(maxlen=KEPT)
         self._lines = 0  # in the file
         self._queues: set[asyncio.Queue[Event | None]] = set()
         with suppress(FileNotFoundError):
             lines = path.read_text(errors="replace").splitlines(keepends=True)
-            self._past.extend(line for line in lines if self._is_event(line))
+            self._history.extend(line for line in lines if self._is_event(line))
             is_truncated = lines and not lines[-1].endswith("\n")
             self._lines = LINES_MAX if is_truncated else len(lines)  # the next event then rewrites the file
 
@@ -72,31 +72,33 @@ class Events:
         actor = {"ID": id, "Attributes": dict(sorted(attributes.items()))}
         event |= {"Type": kind, "Action": action, "Actor": actor, "scope": "local"}
         event |= {"time": at_ns // 10**9, "timeNano": at_ns}
-        self._keep(stored.encode(event) + "\n")
+        self._append(stored.encode(event) + "\n")
         for queue in list(self._queues):
             if queue.qsize() >= UNREAD_MAX:
                 self._queues.remove(queue)
             queue.put_nowait(event if queue in self._queues else None)
 
-    def _keep(self, line: str) -> None:
-        self._past.append(line)
+    def _append(self, line: str) -> None:
+        self._history.append(line)
         self._lines += 1
         try:
             if self._lines > LINES_MAX:
-                replace_file(self._path, "".join(self._past), 0o600, durable=False)
-                self._lines = len(self._past)
+                replace_file(self._path, "".join(self._history), 0o600, durable=False)
+                self._lines = len(self._history)
             else:
                 self._path.touch(0o600)
                 with self._path.open("a") as file:
                     file.write(line)
-        except OSError as err:  # a full disk must not keep containers from ending
+        except OSError as err:  # a full disk must not prevent containers from exiting
             log.warning("cannot write an event", extra={"cause": str(err)})
 
     async def follow(self, since_ns: int | None, until_ns: int | None) -> AsyncGenerator[Event | None, None]:
-        """Yield None once subscribed, then the past from ``since_ns`` on if it is given, then new events until
-        ``until_ns``. Raises Unavailable if the client does not keep up."""
+        """Yield None once subscribed, then past events from ``since_ns`` if set, then new events until ``until_ns``.
+
+        Raises Unavailable if the client does not keep up.
+        """
         queue: asyncio.Queue[Event | None] = asyncio.Queue()
-        past = [] if since_ns is None else list(self._past)
+        past = [] if since_ns is None else list(self._history)
         self._queues.add(queue)
         try:
             yield None
@@ -104,26 +106,28 @@ class Events:
                 old = stored.decode(line, self._path)
                 if (since_ns or 0) <= old["timeNano"] <= (until_ns or old["timeNano"]):
                     yield old
-            while (left_s := None if until_ns is None else (until_ns - time.time_ns()) / 1e9) is None or left_s > 0:
+            while (
+                remaining_s := None if until_ns is None else (until_ns - time.time_ns()) / 1e9
+            ) is None or remaining_s > 0:
                 try:
-                    event = await asyncio.wait_for(queue.get(), left_s)
+                    event = await asyncio.wait_for(queue.get(), remaining_s)
                 except TimeoutError:
                     return
                 if event is None:
-                    raise Unavailable(f"more than {UNREAD_MAX} events were not read: ask again, with since")
+                    raise Unavailable(f"more than {UNREAD_MAX} events were not read: reconnect with 'since'")
                 yield event
         finally:
             self._queues.discard(queue)
 
 
 def is_wanted(event: Event, filters: Filters) -> bool:
-    """Pure: whether an event meets the filters."""
+    """Pure: whether an event matches the filters."""
     actor, kind = event["Actor"], event["Type"]
     name = actor["Attributes"].get("name", "")
     image = name if kind == "image" else actor["Attributes"].get("image", "")
 
-    def names_it(wanted: str) -> bool:
-        return wanted == name or actor["ID"].startswith(wanted)
+    def matches_actor(value: str) -> bool:
+        return value == name or actor["ID"].startswith(value)
 
     return (
         filters.matches("event", event["Action"], event["Action"].partition(":")[0])
@@ -131,5 +135,5 @@ def is_wanted(event: Event, filters: Filters) -> bool:
         and filters.matches("scope", event["scope"])
         and filters.has_labels(actor["Attributes"])
         and filters.matches("image", actor["ID"], image, *(text.rpartition(":")[0] for text in (actor["ID"], image)))
-        and all(filters.passes(each, names_it) for each in KINDS if each != "image")
+        and all(filters.passes(filter_name, matches_actor) for filter_name in KINDS if filter_name != "image")
     )

@@ -1,4 +1,4 @@
-"""The parameter ``filters`` of lists, prunes and events, and the times in parameters. Pure, but for the clock."""
+"""The ``filters`` parameter of list, prune and event requests, and time parameters. Pure, except for the clock."""
 
 import json
 import re
@@ -11,20 +11,22 @@ from knarr.units import parse_duration
 
 
 class Filters:
-    """The values of each filter. An object must meet every filter, and for that one of its values."""
+    """The values of each filter. An object must match every filter, and at least one value of each."""
 
     def __init__(self, values: Mapping[str, list[str]]) -> None:
-        self._values = {name: each for name, each in values.items() if each}
+        self._values = {name: items for name, items in values.items() if items}
 
     @classmethod
     def parse(cls, text: str, allowed: Collection[str]) -> "Filters":
         """Read ``{"name": ["value"]}`` or ``{"name": {"value": true}}``. Raises BadRequest."""
         try:
-            given = json.loads(text or "{}") or {}
-            values = {name: list(each or ()) for name, each in given.items() if not isinstance(each, str)}
+            document = json.loads(text or "{}") or {}
+            values = {name: list(items or ()) for name, items in document.items() if not isinstance(items, str)}
         except (ValueError, TypeError, AttributeError):
             raise BadRequest("invalid filter") from None
-        if len(values) != len(given) or not all(isinstance(one, str) for each in values.values() for one in each):
+        if len(values) != len(document) or not all(
+            isinstance(item, str) for items in values.values() for item in items
+        ):
             raise BadRequest("invalid filter")
         for name in values.keys() - set(allowed):
             raise BadRequest(f"invalid filter '{name}'")
@@ -43,7 +45,7 @@ class Filters:
 
     def matches(self, name: str, *values: str) -> bool:
         """Whether the filter is not given, or names one of ``values``."""
-        return self.passes(name, lambda wanted: wanted in values)
+        return self.passes(name, lambda value: value in values)
 
     def finds(self, name: str, *texts: str) -> bool:
         """Whether the filter is not given, or has a regular expression that is found in one of ``texts``."""
@@ -62,15 +64,15 @@ class Filters:
         return values == {"true"} if values else None
 
     def until(self) -> int:
-        """The time of the filter ``until`` in nanoseconds; without one, a time that never comes. Raises BadRequest."""
+        """Return the ``until`` filter in nanoseconds, or a time in the far future if unset. Raises BadRequest."""
         return min(map(parse_time, self.get("until")), default=1 << 63)
 
 
 def is_in(pattern: str, text: str) -> bool:
-    """Pure: whether a regular expression matches in ``text``. An invalid one must be equal to it."""
+    """Pure: whether a regular expression matches in ``text``. An invalid expression must equal ``text``."""
     if re.fullmatch(r"[\w/-]*", pattern):
         return pattern in text
-    import re2  # its time is linear in the text, whatever the pattern
+    import re2  # runs in linear time for any pattern
 
     options = re2.Options()
     options.log_errors = False

@@ -32,16 +32,16 @@ class Runtime:
     async def connect(self) -> None:
         """Read the runtime's flags. Raises CallFailed, and OSError for a runtime that is not knarr's."""
         if (name := (await self.cri.Version(cri.VersionRequest())).runtime_name) != "knarr":
-            raise OSError(f"Docker's containers need more than CRI, and {self.endpoint} is {name}: use 'ctl cri' there")
+            raise OSError(f"Docker containers need more than CRI, and {self.endpoint} is {name}: use 'ctl cri' instead")
         self.config = json.loads((await self.cri.Status(cri.StatusRequest(verbose=True))).info["config"])
 
     async def aclose(self) -> None:
-        """End all calls."""
+        """Cancel all calls and close the connection."""
         await self._channel.close()
 
     @property
     def started_at(self) -> int:
-        """When the runtime's daemon started, in nanoseconds; 0 if it is too old to say."""
+        """When the runtime's daemon started, in nanoseconds; 0 if it is too old to report that."""
         return int(self.config.get("started_at", 0))
 
     def container_directory(self, cri_id: str) -> Path:
@@ -50,11 +50,11 @@ class Runtime:
 
     async def status(self, cri_id: str) -> tuple[cri.ContainerStatus, dict[str, Any]]:
         """The status of a CRI container, and its verbose info: pid, cgroup, spec. Raises CallFailed."""
-        answer = await self.cri.ContainerStatus(cri.ContainerStatusRequest(container_id=cri_id, verbose=True))
-        return answer.status, json.loads(answer.info.get("info", "{}"))
+        response = await self.cri.ContainerStatus(cri.ContainerStatusRequest(container_id=cri_id, verbose=True))
+        return response.status, json.loads(response.info.get("info", "{}"))
 
     async def spec(self, cri_id: str) -> dict[str, Any]:
-        """The spec of a CRI container, which names its layers and mounts. Raises CallFailed."""
+        """The spec of a CRI container, which lists its layers and mounts. Raises CallFailed."""
         return (await self.status(cri_id))[1]["spec"] or {}
 
 
@@ -75,40 +75,40 @@ class Stub:
 
         async def unary(request: Any, **options: Any) -> Any:
             if method.client_streaming:
-                return [response async for response in streamed(request, **options)][0]  # noqa: RUF015
-            with _converted():
+                return [response async for response in call_streaming(request, **options)][0]  # noqa: RUF015
+            with _translate_errors():
                 return await self._channel.unary_unary(path, *coding)(request, **options)
 
-        async def uploading(requests: AsyncIterable[Any], **options: Any) -> AsyncIterator[Any]:
+        async def upload(requests: AsyncIterable[Any], **options: Any) -> AsyncIterator[Any]:
             async with (
-                Channel(self._endpoint) as own,  # the runtime limits the unread bytes of each connection
-                aclosing(_responses(Stream(own, path, *coding, None, **options), requests)) as responses,
+                Channel(self._endpoint) as channel,  # the runtime limits the unread bytes of each connection
+                aclosing(_responses(Stream(channel, path, *coding, None, **options), requests)) as responses,
             ):
                 async for response in responses:
                     yield response
 
-        def streamed(request: Any, **options: Any) -> AsyncIterator[Any]:
+        def call_streaming(request: Any, **options: Any) -> AsyncIterator[Any]:
             if method.client_streaming:
-                return uploading(request, **options)
+                return upload(request, **options)
             return _responses(Stream(self._channel, path, *coding, request, **options), None)
 
-        call = streamed if method.server_streaming else unary
+        call = call_streaming if method.server_streaming else unary
         setattr(self, name, call)
         return call
 
 
 async def _responses(stream: Stream, requests: AsyncIterable[Any] | None) -> AsyncGenerator[Any, None]:
-    """Send the requests while the responses are read. An error of ``requests`` ends the call, and is raised."""
+    """Send the requests while reading the responses. An error from ``requests`` cancels the call and is re-raised."""
     sending = None
     try:
-        with _converted():
+        with _translate_errors():
             if requests is not None:
-                each = aiter(requests)
-                if (first := await anext(each, None)) is None:
+                iterator = aiter(requests)
+                if (first := await anext(iterator, None)) is None:
                     await stream.done_writing()
                 else:
                     await stream.write(first)  # begins the call before two tasks use it
-                    sending = asyncio.create_task(_send(stream, each))
+                    sending = asyncio.create_task(_send(stream, iterator))
             async for response in stream:
                 yield response
     except CallFailed as err:
@@ -127,13 +127,13 @@ async def _send(stream: Stream, requests: AsyncIterator[Any]) -> None:
             await stream.write(request)
         await stream.done_writing()
     except Exception as err:
-        if failure_of(err) is None:  # else the call has ended, and its reader gets the reason
+        if failure_of(err) is None:  # otherwise the call has finished, and its reader gets the error
             stream.cancel()
             raise
 
 
 @contextmanager
-def _converted() -> Iterator[None]:
+def _translate_errors() -> Iterator[None]:
     try:
         yield
     except Exception as err:

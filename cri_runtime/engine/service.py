@@ -1,6 +1,6 @@
-"""Serves the API until nobody needs the engine, or its runtime is gone.
+"""Serves the API until the engine is idle or its runtime stops.
 
-The engine may be killed at any time: containers go on, and the next one reads their records and converges.
+The engine may be killed at any time: containers keep running, and the next engine reads their records and converges.
 """
 
 import asyncio
@@ -34,18 +34,18 @@ async def serve(
     tls: ssl.SSLContext | None,
     idle_s: float,
 ) -> None:
-    """Serve on ``sockets``, those of TCP with ``tls``. Raises OSError."""
+    """Serve on ``sockets``. TCP sockets use ``tls``. Raises OSError."""
     async with AsyncExitStack() as stack:
         runtime = Runtime(endpoint)
         stack.push_async_callback(runtime.aclose)
         try:
             await runtime.connect()
             engine = Engine(runtime, state_dir, program)
-            watching = asyncio.create_task(engine.containers.watch())  # before the look, so that no end is missed
+            watching = asyncio.create_task(engine.containers.watch())  # before recovery, so that no exit is missed
             stack.callback(watching.cancel)
             await engine.recover()
         except CallFailed as err:
-            raise OSError(f"the runtime at {endpoint} does not answer: {err.details}") from err
+            raise OSError(f"the runtime at {endpoint} does not respond: {err.details}") from err
         except UnsupportedVersion as err:
             await stack.aclose()
             await _refuse(str(err), sockets, tls)
@@ -54,11 +54,11 @@ async def serve(
         log.info("serving", extra={"runtime": endpoint, "containers": len(engine.containers.all())})
         requests, used_at = 0, time.monotonic()
         while not watching.done() and time.monotonic() - used_at < idle_s:
-            _drain_calls()
+            _drain_activations()
             await asyncio.wait([watching], timeout=min(LOOK_S, idle_s))
             if server.connections or server.requests_count != requests or engine.is_needed:
                 requests, used_at = server.requests_count, time.monotonic()
-        log.info("ending", extra={"cause": watching.result() if watching.done() else "nobody needs the engine"})
+        log.info("exiting", extra={"cause": watching.result() if watching.done() else "the engine is idle"})
 
 
 async def _listen(
@@ -71,30 +71,34 @@ async def _listen(
     server = runner.server
     assert server is not None
     loop = asyncio.get_running_loop()
-    for each in sockets:
-        if each.family == socket.AF_UNIX:
-            listening = await loop.create_server(server, sock=each)
+    for listener in sockets:
+        if listener.family == socket.AF_UNIX:
+            listening = await loop.create_server(server, sock=listener)
         else:
             assert tls is not None
-            listening = await asyncio.start_server(lambda *ends: Connection(tls, *ends).serve(server), sock=each)
+            listening = await asyncio.start_server(
+                lambda *streams: Connection(tls, *streams).serve(server), sock=listener
+            )
         stack.callback(listening.close)
     return server
 
 
 async def _refuse(reason: str, sockets: list[socket.socket], tls: ssl.SSLContext | None) -> None:
-    """Tell clients why the engine cannot serve, until none is left. The next client starts a new engine."""
+    """Report to clients why the engine cannot serve, until none is left. The next client starts a new engine."""
     log.error("cannot serve", extra={"cause": reason})
     async with AsyncExitStack() as stack:
         server, requests = await _listen(stack, refusing(reason), sockets, tls), -1
         while server.connections or server.requests_count != requests:
             requests = server.requests_count
-            _drain_calls()
+            _drain_activations()
             await asyncio.sleep(LOOK_S)
 
 
-def _drain_calls() -> None:
-    """Read the runtime's calls (``pod/aftercare.py``), which would start another engine after this one. The runtime's
-    events say the same."""
+def _drain_activations() -> None:
+    """Discard the runtime's activation requests (``pod/aftercare.py``), which would otherwise start another engine.
+
+    The runtime's events carry the same information.
+    """
     if not os.isatty(0) and not os.get_blocking(0):
         with suppress(OSError):
             os.read(0, 1 << 16)

@@ -1,4 +1,4 @@
-"""The engine's sockets, and who may use them. Whoever may has root's rights on the node."""
+"""The engine's sockets and their access control. Access to a socket is equivalent to root privileges on the node."""
 
 import grp
 import os
@@ -12,15 +12,15 @@ from knarr.rpc.tls import TLS
 GROUP = "docker"
 BACKLOG = 1024
 CERTIFICATES = "docker-pki"
-"""The folder in the state directory with the files for TCP: ``ca.crt``, ``server.crt`` and ``server.key``."""
+"""The subdirectory of the state directory with the TLS files: ``ca.crt``, ``server.crt`` and ``server.key``."""
 
 
 def listen(path: Path) -> socket.socket:
-    """A Unix socket for its owner and, where it exists, the group docker. Raises OSError."""
+    """Listen on a Unix socket that its owner and the group docker, if it exists, can use. Raises OSError."""
     path.unlink(missing_ok=True)
     listener = socket.socket(socket.AF_UNIX)
     listener.bind(str(path))
-    path.chmod(0o600)  # nobody can connect before listen()
+    path.chmod(0o600)  # no client can connect before listen()
     with suppress(KeyError, OSError):  # there is no such group, or not in this user namespace
         os.chown(path, -1, grp.getgrnam(GROUP).gr_gid)
     path.chmod(0o660)
@@ -36,6 +36,6 @@ def listen_tcp(address: str) -> socket.socket:
 
 
 def tls_of(state_dir: Path) -> ssl.SSLContext:
-    """The server's side of TLS, which admits only clients with a certificate of the engine's own CA. Raises OSError."""
+    """The server's TLS context, which accepts only client certificates from the engine's own CA. Raises OSError."""
     directory = state_dir / CERTIFICATES
     return TLS(directory / "server.crt", directory / "server.key", directory / "ca.crt").server_credentials()

@@ -15,7 +15,7 @@ from knarr.stored import NewerFormat, check_version
 VERSION = 1
 """Also the version of records without the field, which earlier releases wrote."""
 DAMAGED = (ValueError, KeyError, TypeError, AttributeError)
-"""What reading a damaged record raises."""
+"""The exceptions that reading a damaged record can raise."""
 
 
 class UnsupportedVersion(EngineError):
@@ -39,5 +39,5 @@ def decode(text: str | bytes, source: object) -> dict[str, Any]:
 
 
 def read(path: Path) -> dict[str, Any]:
-    """The record in a file. Raises OSError, and as :func:`decode`."""
+    """Read the record in a file. Raises OSError, and the errors of :func:`decode`."""
     return decode(path.read_bytes(), path)

@@ -1,7 +1,7 @@
 """Volumes: directories below the state directory that outlive containers.
 
-``NAME/_data`` is what containers see, and ``NAME/volume.json`` has the labels and options. Volumes that are older than
-that file, or were made by hand, lack it. A volume with options is a file system that is mounted while it is in use.
+``NAME/_data`` is what containers see, and ``NAME/volume.json`` holds the labels and options. Volumes that predate that
+file, or were created manually, lack it. A volume with options is a filesystem that is mounted while it is in use.
 A volume exists once ``_data`` does, which is created last. Its removal begins with a rename of its directory.
 """
 
@@ -32,7 +32,7 @@ from knarr.linux.trees import disk_usage, remove_tree
 DATA, ABOUT = "_data", "volume.json"
 ANONYMOUS = "com.docker.volume.anonymous"
 """Docker's label of anonymous volumes, whose names are random."""
-_NAME = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]{0,254}")  # Docker wants two characters; here one is enough
+_NAME = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]{0,254}")  # Docker requires two characters; here one is enough
 _REMOVED = ".removed-"
 _FLAGS = {
     "ro": linux.MS_RDONLY,
@@ -46,7 +46,7 @@ _FLAGS = {
     "rbind": linux.MS_BIND,
     **dict.fromkeys(("", "defaults", "rw", "suid", "dev", "exec", "atime", "diratime", "nodiratime", "async"), 0),
 }
-"""The words of the option ``o`` that are flags of mount(2). The others go to the file system."""
+"""The values in the option ``o`` that are flags of mount(2). The others are passed to the filesystem."""
 
 
 @dataclass(frozen=True)
@@ -80,21 +80,21 @@ class Volume:
         return sum({_FLAGS.get(word, 0) for word in self.options.get("o", "").split(",")})
 
     async def size_bytes(self) -> int:
-        """The room that it takes in the state directory."""
+        """The disk space that it uses in the state directory."""
         return 0 if self.options else (await asyncio.to_thread(disk_usage, self.data))[0]
 
 
 class Volumes:
-    """All volumes below ``folder``. ``table`` has the containers by id."""
+    """All volumes in ``directory``. ``table`` holds the containers by ID."""
 
-    def __init__(self, folder: Path, table: dict[str, Container], events: Events) -> None:
-        self._folder, self._table, self._events = folder, table, events
+    def __init__(self, directory: Path, table: dict[str, Container], events: Events) -> None:
+        self._directory, self._table, self._events = directory, table, events
         self._holders: set[tuple[str, str]] = set()  # the volume and the holder of each call of mount()
         self._mounting: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
 
     async def recover(self) -> None:
-        """Remove what a killed engine has left of volumes, and unmount those that no container uses."""
-        for directory in list(self._folder.glob("*")):
+        """Remove the incomplete volumes that a killed engine left, and unmount those that no container uses."""
+        for directory in list(self._directory.glob("*")):
             if directory.name.startswith(_REMOVED):
                 await asyncio.to_thread(remove_tree, directory)
             elif self._exists(directory.name):
@@ -104,32 +104,34 @@ class Volumes:
 
     def all(self) -> list[Volume]:
         """All volumes, by name."""
-        return [self.get(path.name) for path in sorted(self._folder.glob("*")) if self._exists(path.name)]
+        return [self.get(path.name) for path in sorted(self._directory.glob("*")) if self._exists(path.name)]
 
     def get(self, name: str) -> Volume:
         """The volume ``name``. Raises NotFound, UnsupportedVersion."""
         if not self._exists(name):
             raise NotFound(f"get {name}: no such volume")
-        place = self._folder / name
+        directory = self._directory / name
         try:
-            about = stored.read(place / ABOUT)
+            metadata = stored.read(directory / ABOUT)
         except FileNotFoundError:
-            about = {}
+            metadata = {}
         except (OSError, *stored.DAMAGED):
-            return Volume(name, place / DATA, place.stat().st_mtime, {}, {}, is_damaged=True)
-        labels = about.get("labels", {ANONYMOUS: ""} if re.fullmatch(r"[0-9a-f]{64}", name) else {})
-        return Volume(name, place / DATA, place.stat().st_mtime, labels, about.get("options", {}))
+            return Volume(name, directory / DATA, directory.stat().st_mtime, {}, {}, is_damaged=True)
+        labels = metadata.get("labels", {ANONYMOUS: ""} if re.fullmatch(r"[0-9a-f]{64}", name) else {})
+        return Volume(name, directory / DATA, directory.stat().st_mtime, labels, metadata.get("options", {}))
 
     def _exists(self, name: str) -> bool:
-        # The name is only looked for in its directory: a stat would hang if the server of a mount does not answer.
-        return bool(_NAME.fullmatch(name)) and any(path.name == DATA for path in (self._folder / name).glob("_*"))
+        # Only list the directory: a stat would hang if the server of a network mount does not respond.
+        return bool(_NAME.fullmatch(name)) and any(path.name == DATA for path in (self._directory / name).glob("_*"))
 
     def users(self, name: str) -> list[Container]:
-        """The containers that have a volume, whether they run or not."""
-        return [each for each in self._table.values() if any(mount.name == name for mount in each.mounts)]
+        """The running and stopped containers that use a volume."""
+        return [
+            container for container in self._table.values() if any(mount.name == name for mount in container.mounts)
+        ]
 
     def create(self, name: str, labels: Mapping[str, str], options: Mapping[str, str]) -> Volume:
-        """The volume ``name``, which is made if it is missing. Without a name, a new anonymous volume.
+        """Return the volume ``name``, creating it if necessary. Without a name, create an anonymous volume.
 
         Raises BadRequest, OSError.
         """
@@ -137,17 +139,17 @@ class Volumes:
             name, labels = secrets.token_hex(32), {**labels, ANONYMOUS: ""}
         if not self._exists(name):
             _check(name, options)
-            place = self._folder / name
-            make_directory(self._folder, 0o700)
-            make_directory(place, 0o701)
-            about = stored.encode({"labels": labels, "options": options})
-            replace_file(place / ABOUT, about, 0o600)  # options may have a password
-            make_directory(place / DATA)
+            directory = self._directory / name
+            make_directory(self._directory, 0o700)
+            make_directory(directory, 0o701)
+            metadata = stored.encode({"labels": labels, "options": options})
+            replace_file(directory / ABOUT, metadata, 0o600)  # may contain a password
+            make_directory(directory / DATA)
             self._publish("create", name)
         return self.get(name)
 
     async def mount(self, name: str, holder: str) -> str:
-        """The directory that a container binds, until :meth:`unmount`. ``holder`` begins with the container's id.
+        """Return the directory for a container to bind until :meth:`unmount`. ``holder`` starts with its ID.
 
         Idempotent. Raises EngineError.
         """
@@ -156,7 +158,7 @@ class Volumes:
         async with self._mounting[name]:
             try:
                 if volume.flags & (linux.MS_BIND | linux.MS_RDONLY) == linux.MS_BIND:
-                    # Nothing is mounted here, since whoever removes the state directory would remove the user's files.
+                    # Do not mount it here: deleting the state directory would then delete the user's files.
                     source = str(Path(volume.options["device"]).resolve(strict=True))
                 elif volume.options:
                     await asyncio.to_thread(_mount, volume)
@@ -171,40 +173,42 @@ class Volumes:
         return source
 
     async def unmount(self, name: str, holder: str) -> None:
-        """Undo :meth:`mount`. The file system is unmounted when nobody needs it. Idempotent."""
+        """Undo :meth:`mount`. The filesystem is unmounted when it is no longer in use. Idempotent."""
         if (name, holder) in self._holders:
             self._holders.remove((name, holder))
             self._publish("unmount", name, container=holder.partition("-")[0])
         async with self._mounting[name]:
             is_held = any(held == name for held, _ in self._holders)
             # Containers that were started by an earlier engine are not among the holders.
-            if not is_held and not any(each.is_running and each.id != holder for each in self.users(name)):
+            if not is_held and not any(
+                container.is_running and container.id != holder for container in self.users(name)
+            ):
                 with suppress(NotFound):
                     _unmount(self.get(name))
 
     async def remove(self, name: str) -> None:
-        """Remove a volume and what it has in the state directory. Raises NotFound, Conflict, OSError."""
+        """Remove a volume and its data in the state directory. Raises NotFound, Conflict, OSError."""
         volume = self.get(name)
         if users := self.users(name):
-            raise Conflict(f"remove {name}: volume is in use - [{', '.join(each.id for each in users)}]")
+            raise Conflict(f"remove {name}: volume is in use - [{', '.join(container.id for container in users)}]")
         _unmount(volume)
-        gone = volume.data.parent.rename(self._folder / f"{_REMOVED}{secrets.token_hex(8)}")
+        renamed = volume.data.parent.rename(self._directory / f"{_REMOVED}{secrets.token_hex(8)}")
         self._mounting.pop(name, None)
         self._publish("destroy", name)
-        await to_its_end(asyncio.to_thread(_remove_renamed, gone))
+        await to_its_end(asyncio.to_thread(_remove_renamed, renamed))
 
     async def prune(self, filters: Filters, with_named: bool) -> tuple[list[str], int]:
-        """Remove the anonymous volumes that no container has, or all such volumes. Returns their names and bytes.
+        """Remove unused anonymous volumes, or all unused volumes. Return their names and the bytes freed.
 
-        As in Docker, volumes with options stay. So do those whose record is damaged.
+        As in Docker, volumes with options are kept. So are volumes whose record is damaged.
         """
         names: list[str] = []
         freed = 0
         for volume in self.all():
-            is_meant = (with_named or ANONYMOUS in volume.labels) and filters.has_labels(volume.labels)
-            if is_meant and not (volume.options or volume.is_damaged or self.users(volume.name)):
+            is_selected = (with_named or ANONYMOUS in volume.labels) and filters.has_labels(volume.labels)
+            if is_selected and not (volume.options or volume.is_damaged or self.users(volume.name)):
                 size = await volume.size_bytes()
-                with suppress(Conflict, NotFound):  # another request was faster
+                with suppress(Conflict, NotFound):  # a concurrent request used or removed it
                     await self.remove(volume.name)
                     names, freed = [*names, volume.name], freed + size
         self._events.publish("volume", "prune", "", {"reclaimed": str(freed)})
@@ -215,13 +219,13 @@ class Volumes:
 
 
 def _is_half_created(directory: Path) -> bool:
-    """Whether a directory has nothing but the record of a volume, or its draft."""
+    """Whether a directory contains only a volume's record or its temporary file."""
     is_volume = _NAME.fullmatch(directory.name) and directory.is_dir()
     return bool(is_volume) and all(path.stem == Path(ABOUT).stem for path in directory.iterdir())
 
 
 def _remove_renamed(directory: Path) -> None:
-    sync_directory(directory.parent)  # so that a power cut cannot bring the volume back with some of its files
+    sync_directory(directory.parent)  # so that a power failure cannot restore a partially deleted volume
     remove_tree(directory)
 
 
@@ -256,7 +260,7 @@ def _mount(volume: Volume) -> None:
 
 
 def _address(server: str) -> str:
-    """The address of the server of nfs or cifs: the kernel resolves no names."""
+    """Resolve the address of an NFS or CIFS server, because the kernel does not resolve names."""
     return str(socket.getaddrinfo(server, None)[0][4][0])
 
 

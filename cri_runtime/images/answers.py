@@ -1,4 +1,4 @@
-"""Convert a registry's error responses to exceptions, and read how long to wait. Pure.
+"""Convert a registry's error responses to exceptions, and parse its retry delay. Pure.
 
 Source: distribution-spec 1.1, "Error Codes"; RFC 9110, "Retry-After". Token services and proxies use other formats of
 error bodies, which are read too.
@@ -13,46 +13,47 @@ from cri_runtime.images.errors import NotInRegistry, RegistryDenied, RegistryErr
 
 RETRIED = (408, 425, 429, 500, 502, 503, 504)
 """Status codes of temporary failures."""
-_SAID_CHARACTERS_MAX = 300
+_MESSAGE_CHARACTERS_MAX = 300
 
 
 def refusal(
-    status: int, body: bytes, what: str, registry: str, place: str, username: str = "", wait_s: float | None = None
+    status: int, body: bytes, what: str, registry: str, location: str, username: str = "", wait_s: float | None = None
 ) -> RegistryError:
     """The exception for an error response.
 
     Args:
-        what: the requested thing.
+        what: the requested resource.
         registry: the host that sent the response.
-        place: the registry as in image names, with the repository.
-        wait_s: how long the registry asks to wait, if it does.
+        location: the registry as spelled in image names, with the repository.
+        wait_s: the retry delay that the registry requests, if any.
     """
-    said, login = message(body), f"'ctl image login {place.partition('/')[0]}'"
+    detail, login = message(body), f"'ctl image login {location.partition('/')[0]}'"
     match status:
         case 401 | 403:
-            who = f"user {username}" if username else "an anonymous user"
+            user = f"user {username}" if username else "an anonymous user"
             return RegistryDenied(
                 registry,
-                f"{what}: {place} does not let {who} do that{said}; log in as another "
+                f"{what}: {location} denied access to {user}{detail}; log in as another user "
                 f"({login}; pods need a pull secret)",
             )
         case 404:
-            return NotInRegistry(registry, f"{what}: not found in registry {registry}{said}; check the name")
+            return NotInRegistry(registry, f"{what}: not found in registry {registry}{detail}; check the name")
         case 429:
-            hint = "" if username else f"; who logs in may have more ({login})"
+            hint = "" if username else f"; authenticated users may have a higher limit ({login})"
             return RegistryUnavailable(
                 registry,
-                f"{what}: registry {registry} answers 429, too many requests{said}; try later{_after(wait_s)}{hint}",
+                f"{what}: registry {registry} returned 429, too many requests{detail}; "
+                f"try again later{_after(wait_s)}{hint}",
                 wait_s or 0.0,
             )
         case _ if status in RETRIED:
             return RegistryUnavailable(
                 registry,
-                f"{what}: registry {registry} answers {status}{said}; try later{_after(wait_s)}",
+                f"{what}: registry {registry} returned {status}{detail}; try again later{_after(wait_s)}",
                 wait_s or 0.0,
             )
         case _:
-            return RegistryError(registry, f"{what}: registry {registry} answers {status}{said}")
+            return RegistryError(registry, f"{what}: registry {registry} returned {status}{detail}")
 
 
 def _after(wait_s: float | None) -> str:
@@ -70,15 +71,15 @@ def duration(seconds: float) -> str:
 def message(body: bytes) -> str:
     """The message of an error body in parentheses, to append to a sentence; empty if the body is not JSON."""
     try:
-        said = _said(json.loads(body))
+        text = _error_text(json.loads(body))
     except (ValueError, RecursionError):
         return ""
     # The text is shown on terminals and in events: remove control characters, which could overwrite other output.
-    plain = "".join(character if character.isprintable() else " " for character in said).strip(" :")
-    return f" ({plain[:_SAID_CHARACTERS_MAX]})" if plain else ""
+    plain = "".join(character if character.isprintable() else " " for character in text).strip(" :")
+    return f" ({plain[:_MESSAGE_CHARACTERS_MAX]})" if plain else ""
 
 
-def _said(body: Any) -> str:
+def _error_text(body: Any) -> str:
     if not isinstance(body, dict):
         return ""
     errors = body.get("errors")
@@ -92,7 +93,7 @@ def _said(body: Any) -> str:
 
 
 def retry_after_s(headers: Mapping[str, str], now_s: float) -> float | None:
-    """How long a server asks to wait. ``Retry-After`` has seconds or a date. None if it is absent or invalid."""
+    """Parse ``Retry-After``, which holds seconds or a date. Return None if it is absent or invalid."""
     text = headers.get("Retry-After", "").strip()
     try:
         return max(float(text), 0.0) if text.replace(".", "", 1).isdecimal() else _until(text, now_s)

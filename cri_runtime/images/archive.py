@@ -42,7 +42,7 @@ from cri_runtime.images.store import ImageStore
 
 _REF_NAME = "org.opencontainers.image.ref.name"
 _FULL_NAME = "io.containerd.image.name"
-_STAND_INS = tuple(f"{algorithm}-" for algorithm in ALGORITHMS)
+_REFERRERS_TAG_PREFIXES = tuple(f"{algorithm}-" for algorithm in ALGORITHMS)
 _LAYOUT = b'{"imageLayoutVersion":"1.0.0"}'
 _ENTRIES_MAX = 100_000
 
@@ -65,16 +65,16 @@ def choose(store: ImageStore, references: Sequence[str], referrers: bool = False
     """Find what to save for these references. Raises as ``store.get``.
 
     An image chosen by name is saved under that name only; one chosen by id is saved without a name.
-    ``referrers``: include the images' referrers, and the referrers of these.
+    ``referrers``: include the images' referrers, recursively.
     """
     chosen: dict[Digest, _Named] = {}
     for reference in references:
         artifact = store.maybe_artifact(reference)
         item = _artifact(store, artifact.manifest) if artifact else _image(store.get(reference))
         known = artifact.names if artifact else store.get(reference).repo_tags
-        names = tuple(name for name in known if "@" not in name and _means(reference, name))
-        before = chosen.get(item.manifest.digest, item)
-        chosen[item.manifest.digest] = replace(item, names=tuple(sorted({*before.names, *names})))
+        names = tuple(name for name in known if "@" not in name and _resolves_to(reference, name))
+        existing = chosen.get(item.manifest.digest, item)
+        chosen[item.manifest.digest] = replace(item, names=tuple(sorted({*existing.names, *names})))
     subjects = [*chosen]
     for subject in subjects if referrers else ():
         for descriptor in store.referrers_of(subject):
@@ -93,7 +93,7 @@ def _artifact(store: ImageStore, manifest: Descriptor) -> _Named:
     return _Named(manifest, None, frozenset(content_of(store.blobs, manifest).digests))
 
 
-def _means(reference: str, name: str) -> bool:
+def _resolves_to(reference: str, name: str) -> bool:
     try:
         return str(normalize(reference)) == name
     except InvalidReference:
@@ -101,7 +101,7 @@ def _means(reference: str, name: str) -> bool:
 
 
 def save(store: ImageStore, images: Sequence[_Named], docker: bool) -> Iterator[bytes]:
-    """Yield the archive in chunks, reading the blobs meanwhile. The same images give the same bytes. Raises OSError."""
+    """Stream the archive in chunks. The same images produce the same bytes. Raises OSError."""
     yield from _file("oci-layout", _LAYOUT)
     yield from _file("index.json", _index(images))
     if docker:
@@ -181,12 +181,12 @@ async def load(store: ImageStore, archive: Path) -> list[str]:
         files = await asyncio.to_thread(_ingest, store, archive)
         loaded = []
         images = await asyncio.to_thread(_images, store, files)
-        here = {manifest.digest for manifest, _ in images}
+        in_archive = {manifest.digest for manifest, _ in images}
         for manifest, names in images:
             try:
                 document = parse_document(store.blobs.read(manifest.digest), manifest.media_type)
-                accompanies = not names and document.subject is not None and document.subject.digest in here
-                if document.artifact_type or isinstance(document, Index) or accompanies:
+                is_referrer = not names and document.subject is not None and document.subject.digest in in_archive
+                if document.artifact_type or isinstance(document, Index) or is_referrer:
                     await store.add_artifact(manifest, dict.fromkeys(names, manifest))
                     loaded += names or [manifest.digest]
                     continue
@@ -231,7 +231,7 @@ def _ingest(store: ImageStore, archive: Path) -> _Files:
                     if len(blobs) + len(links) > _ENTRIES_MAX:
                         raise InvalidArchive(f"the archive has more than {_ENTRIES_MAX} files")
         except (tarfile.TarError, UnsafeLayer) as err:
-            raise InvalidArchive(f"this is no archive of images: {err}") from err
+            raise InvalidArchive(f"this is not an image archive: {err}") from err
     return _Files(blobs, links)
 
 
@@ -256,9 +256,9 @@ def _images(store: ImageStore, files: _Files) -> list[_NamedImage]:
     elif manifest is not None:
         images = list(_docker_images(store, files, _json(store, manifest, "manifest.json")))
     else:
-        raise InvalidArchive("this is no archive of images: it has neither an index.json nor a manifest.json")
+        raise InvalidArchive("this is not an image archive: it has neither an index.json nor a manifest.json")
     if not images:
-        raise InvalidArchive("the archive holds no image")
+        raise InvalidArchive("the archive contains no images")
     return images
 
 
@@ -275,10 +275,10 @@ def _layout_images(store: ImageStore, index: Any) -> Iterator[_NamedImage]:
     entries = index.get("manifests") if isinstance(index, dict) else None
     by_digest: dict[Digest, _NamedImage] = {}
     for entry in entries if isinstance(entries, list) else ():
-        given = parse_descriptor(entry)
-        if given.annotations.get(_REF_NAME, "").startswith(_STAND_INS):
+        listed_descriptor = parse_descriptor(entry)
+        if listed_descriptor.annotations.get(_REF_NAME, "").startswith(_REFERRERS_TAG_PREFIXES):
             continue  # an index of the referrers tag schema: not needed, since the manifests have their subjects
-        descriptor = _manifest_of(store, given)
+        descriptor = _manifest_of(store, listed_descriptor)
         names = _annotated_names(parse_descriptor(entry).annotations)
         by_digest.setdefault(descriptor.digest, (descriptor, []))[1].extend(names)
     yield from by_digest.values()
@@ -288,12 +288,12 @@ def _manifest_of(store: ImageStore, descriptor: Descriptor) -> Descriptor:
     """Follow nested indexes to the image for this platform."""
     for _ in range(3):
         if descriptor.digest not in store.blobs:
-            raise InvalidArchive(f"the archive speaks of {descriptor.digest}, which it does not hold")
+            raise InvalidArchive(f"the archive references {descriptor.digest}, which it does not contain")
         document = parse_document(store.blobs.read(descriptor.digest), descriptor.media_type)
         if isinstance(document, Manifest) or document.subject:
             return Descriptor(document.media_type, descriptor.digest, descriptor.size)
         descriptor = document.choose(Platform.host())
-    raise InvalidManifest("the archive's indexes are nested too deep")
+    raise InvalidManifest("the archive's indexes are nested too deeply")
 
 
 def _annotated_names(annotations: Mapping[str, str]) -> list[str]:
@@ -307,7 +307,7 @@ def _annotated_names(annotations: Mapping[str, str]) -> list[str]:
 def _docker_images(store: ImageStore, files: _Files, body: Any) -> Iterator[_NamedImage]:
     for entry in body if isinstance(body, list) else ():
         if not isinstance(entry, dict):
-            raise InvalidArchive("the archive's manifest.json holds something else than objects")
+            raise InvalidArchive("the archive's manifest.json has an entry that is not an object")
         config = _member(store, files, entry.get("Config"), OCI_CONFIG)
         layers = [_member(store, files, path, OCI_LAYER) for path in list_in(entry, "Layers")]
         manifest = Manifest(OCI_MANIFEST, config, tuple(_typed(store, layer) for layer in layers))
@@ -320,7 +320,7 @@ def _docker_images(store: ImageStore, files: _Files, body: Any) -> Iterator[_Nam
 def _member(store: ImageStore, files: _Files, path: Any, media_type: str) -> Descriptor:
     digest = files.find(str(path))
     if digest is None:
-        raise InvalidArchive(f'the archive speaks of "{path}", which it does not hold')
+        raise InvalidArchive(f'the archive references "{path}", which it does not contain')
     return Descriptor(media_type, digest, store.blobs.size(digest))
 
 

@@ -1,4 +1,4 @@
-"""Log in to a registry as its challenge asks: by name and password, or by a token from its token service.
+"""Respond to a registry's authentication challenge: with a username and password, or a token from its token service.
 
 Source: the token protocol of the distribution project (``Www-Authenticate: Bearer realm=…``), by GET with a name and
 password, by POST with a refresh token (OAuth2). Azure's and Google's registries, Harbor, GitLab, Nexus and Artifactory
@@ -40,80 +40,85 @@ async def authorization(
     actions: str = "",
     sources: Sequence[str] = (),
 ) -> str | None:
-    """The Authorization header for a registry's challenges; None if there is no challenge or no login.
+    """Return the Authorization header for a registry's challenges; None if there is no challenge or no credentials.
 
-    Without ``repository`` the token has no scope: it only proves the login. Raises RegistryDenied, RegistryError, and
-    what :meth:`Session.send` raises.
+    Without ``repository`` the token has no scope, and only verifies the credentials. Raises RegistryDenied,
+    RegistryError, and the errors of :meth:`Session.send`.
     """
-    bearer = next((each for each in challenges if each.scheme == "bearer" and each.parameters.get("realm")), None)
+    bearer = next(
+        (challenge for challenge in challenges if challenge.scheme == "bearer" and challenge.parameters.get("realm")),
+        None,
+    )
     if bearer is not None:
-        wanted = scopes(bearer.parameters.get("scope", ""), repository, actions, sources) if repository else []
-        return "Bearer " + await _fetch_token(session, endpoint, bearer, wanted, repository)
-    if any(each.scheme == "basic" for each in challenges):
+        token_scopes = scopes(bearer.parameters.get("scope", ""), repository, actions, sources) if repository else []
+        return "Bearer " + await _fetch_token(session, endpoint, bearer, token_scopes, repository)
+    if any(challenge.scheme == "basic" for challenge in challenges):
         return basic(endpoint.auth) if endpoint.auth.username else None
     if challenges:
-        host, kinds = urlsplit(endpoint.url).netloc, ", ".join(each.scheme for each in challenges)
-        raise RegistryError(host, f"registry {host} asks for a login in a way that is not understood: {kinds}")
+        host, kinds = urlsplit(endpoint.url).netloc, ", ".join(challenge.scheme for challenge in challenges)
+        raise RegistryError(host, f"registry {host} requires an unsupported authentication scheme: {kinds}")
     return None
 
 
 def basic(auth: Auth) -> str:
-    """The Authorization header for a name and password."""
+    """The Authorization header for a username and password."""
     return "Basic " + base64.b64encode(f"{auth.username}:{auth.password}".encode()).decode()
 
 
 async def _fetch_token(
-    session: Session, endpoint: Endpoint, challenge: Challenge, wanted: Sequence[str], repository: str
+    session: Session, endpoint: Endpoint, challenge: Challenge, token_scopes: Sequence[str], repository: str
 ) -> str:
     auth, host = endpoint.auth, urlsplit(endpoint.url).netloc
     realm = _realm(endpoint, challenge.parameters["realm"])
     fields = [("service", challenge.parameters["service"])] if challenge.parameters.get("service") else []
     if auth.identity_token:
         grant = {"grant_type": "refresh_token", "refresh_token": auth.identity_token}
-        status, body, wait_s = await _post(session, endpoint, realm, fields, wanted, grant)
+        status, body, wait_s = await _post(session, endpoint, realm, fields, token_scopes, grant)
     else:
-        status, body, wait_s = await _get(session, endpoint, realm, fields, wanted)
+        status, body, wait_s = await _get(session, endpoint, realm, fields, token_scopes)
         if status in (404, 405, 501) and auth.username:  # the service supports only OAuth2
             grant = {"grant_type": "password", "username": auth.username, "password": auth.password}
-            status, body, wait_s = await _post(session, endpoint, realm, fields, wanted, grant)
+            status, body, wait_s = await _post(session, endpoint, realm, fields, token_scopes, grant)
     if status != 200:
-        place = "/".join(filter(None, (endpoint.registry, repository)))
-        raise refusal(status, body, "a token", host, place, auth.username, wait_s)
-    answer = _object(body)
-    token = answer.get("token") or answer.get("access_token")
+        location = "/".join(filter(None, (endpoint.registry, repository)))
+        raise refusal(status, body, "a token", host, location, auth.username, wait_s)
+    document = _object(body)
+    token = document.get("token") or document.get("access_token")
     if not isinstance(token, str):
-        raise RegistryError(host, f"the token service {realm} of {host} gave no token")
+        raise RegistryError(host, f"the token service {realm} of {host} returned no token")
     return token
 
 
 def _realm(endpoint: Endpoint, realm: str) -> str:
     """The absolute URL of the token service.
 
-    If the registry uses TLS, its token service must too, since the login is sent there. If a proxy terminates TLS, the
-    registry may write its own URL with ``http``: change that to ``https``.
+    If the registry uses TLS, its token service must too, since it receives the credentials. If a proxy terminates TLS,
+    the registry may report its own URL with ``http``, which is changed to ``https``.
     """
-    url, own = absolute(endpoint.url + "/", realm), urlsplit(endpoint.url)
+    url, registry = absolute(endpoint.url + "/", realm), urlsplit(endpoint.url)
     parts = urlsplit(url)
     if parts.scheme not in ("http", "https"):
-        raise RegistryError(own.netloc, f"registry {own.netloc} asks for a login in a way that is not understood")
-    if own.scheme == "https" and parts.scheme == "http" and endpoint.tls is not False:
-        if parts.hostname != own.hostname:
+        raise RegistryError(
+            registry.netloc, f"registry {registry.netloc} requires an unsupported authentication method"
+        )
+    if registry.scheme == "https" and parts.scheme == "http" and endpoint.tls is not False:
+        if parts.hostname != registry.hostname:
             raise RegistryError(
-                own.netloc,
-                f"registry {own.netloc} wants its login to go to {url}, where anybody may listen; "
+                registry.netloc,
+                f"registry {registry.netloc} requests that credentials be sent unencrypted to {url}; "
                 f"correct its realm, or allow it with insecure = true in the registries file",
             )
-        return url.replace(f"http://{parts.netloc}", f"https://{own.netloc}", 1)
+        return url.replace(f"http://{parts.netloc}", f"https://{registry.netloc}", 1)
     return url
 
 
 async def _get(
-    session: Session, endpoint: Endpoint, realm: str, fields: Sequence[tuple[str, str]], wanted: Sequence[str]
+    session: Session, endpoint: Endpoint, realm: str, fields: Sequence[tuple[str, str]], token_scopes: Sequence[str]
 ) -> _Response:
-    """Request a token by GET, with the login in a header."""
+    """Request a token by GET, with the credentials in a header."""
     auth = endpoint.auth
-    query = [*fields, *(("scope", scope) for scope in wanted)]
-    if auth.username and not wanted:  # some services need the name here for a token without scope
+    query = [*fields, *(("scope", scope) for scope in token_scopes)]
+    if auth.username and not token_scopes:  # some services need the name here for a token without scope
         query += [("account", auth.username)]
     url = f"{realm}{'&' if '?' in realm else '?'}{urlencode(query)}" if query else realm
     origin = _origin(realm)
@@ -130,11 +135,11 @@ async def _post(
     endpoint: Endpoint,
     realm: str,
     fields: Sequence[tuple[str, str]],
-    wanted: Sequence[str],
+    token_scopes: Sequence[str],
     grant: dict[str, str],
 ) -> _Response:
-    """Request a token by POST, with the login in the body. Redirects are not followed: they would receive the login."""
-    scope = [("scope", " ".join(wanted))] if wanted else []
+    """Request a token by POST. Redirects are not followed, because they would receive the credentials in the body."""
+    scope = [("scope", " ".join(token_scopes))] if token_scopes else []
     body = urlencode([*fields, ("client_id", _CLIENT), *scope, *grant.items()])
     headers = {"Content-Type": "application/x-www-form-urlencoded"}
     async with await session.send(

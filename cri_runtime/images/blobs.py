@@ -2,14 +2,14 @@
 
 On disk below ``root``::
 
-    blobs/<algorithm>/<hex>    whole, verified blobs, never changed
+    blobs/<algorithm>/<hex>    complete, verified blobs, never changed
     ingest/<random>            blobs that are being written; emptied at start
     partial/<algorithm>-<hex>  the beginning of a blob that is being downloaded. It survives a kill or a failed pull,
                                and the next download of that blob continues from it. Without a writer, it is removed by
                                a sweep, or when it exceeds the limits of age and total size
 
 Invariant: a file in ``blobs`` has the digest in its name and is on stable storage. A blob is written to ``ingest`` and
-hashed at the same time, then fsynced, then renamed. So a kill at any moment leaves a whole blob or none.
+hashed at the same time, then fsynced, then renamed. A crash at any moment therefore leaves a complete blob or none.
 """
 
 import os
@@ -85,9 +85,9 @@ class BlobWriter:
         """
         actual = self._digest(digest.algorithm if digest else None)
         if size is not None and size != self.size:
-            raise ContentMismatch(f"{digest or actual}: got {self.size} bytes where {size} were promised")
+            raise ContentMismatch(f"{digest or actual}: got {self.size} bytes, expected {size}")
         if digest is not None and digest != actual:
-            raise ContentMismatch(f"{digest}: the content that arrived has the digest {actual}")
+            raise ContentMismatch(f"{digest}: the received content has the digest {actual}")
         os.fsync(self._file.fileno())
         self._store.adopt(self.path, actual)
         return actual
@@ -145,8 +145,8 @@ class BlobStore:
     def read(self, digest: Digest) -> bytes:
         """Read a whole document. Raises BlobNotFound, and InvalidManifest for a blob that is too large to be one."""
         with self.open(digest) as file:
-            if os.fstat(file.fileno()).st_size > MANIFEST_BYTES_MAX:  # an image may name a huge layer as its config
-                raise InvalidManifest(f"{digest} is larger than {MANIFEST_BYTES_MAX} bytes: no manifest or config is")
+            if os.fstat(file.fileno()).st_size > MANIFEST_BYTES_MAX:  # an image may list a huge layer as its config
+                raise InvalidManifest(f"{digest} is larger than {MANIFEST_BYTES_MAX} bytes, the limit for a document")
             return file.read()
 
     def writer(self, algorithm: str = "sha256") -> BlobWriter:
@@ -167,7 +167,7 @@ class BlobStore:
         """Remove the partial blobs without a writer that are too old, and the oldest of those that exceed the size."""
         idle = []
         for path in self._partial.iterdir():
-            with suppress(FileNotFoundError):  # another download has just ended
+            with suppress(FileNotFoundError):  # another download has just finished
                 if path not in self.writing:
                     status = path.stat()
                     idle.append((abs(time.time() - status.st_mtime), status.st_size, path))
@@ -205,7 +205,7 @@ class BlobStore:
         return size
 
     def digests(self) -> Iterator[Digest]:
-        """All blobs, in no order."""
+        """All blobs, in arbitrary order."""
         for algorithm in ALGORITHMS:
             for path in (self._blobs / algorithm).iterdir():
                 yield Digest(f"{algorithm}:{path.name}")

@@ -1,7 +1,7 @@
 """Read the bodies of responses, decompressed if necessary.
 
-Requests ask for uncompressed bodies (``identity``), but some storages and proxies compress them nevertheless, and say
-so in ``Content-Encoding`` (RFC 9110, section 8.4).
+Requests specify uncompressed bodies (``identity``), but some storage backends and proxies compress them anyway, and
+declare that in ``Content-Encoding`` (RFC 9110, section 8.4).
 """
 
 from __future__ import annotations
@@ -23,8 +23,8 @@ _GZIP, _ZLIB, _RAW = 16 + zlib.MAX_WBITS, zlib.MAX_WBITS, -zlib.MAX_WBITS
 def encoding_of(response: aiohttp.ClientResponse, size: int | None = None) -> str:
     """The compression that was added to a body for the transfer; empty if there is none.
 
-    ``size`` is the size of the content, if known. Some storages send ``Content-Encoding`` for a file that is itself
-    compressed, such as a layer. Then the body has the size of the file and must not be decompressed.
+    ``size`` is the size of the content, if known. Some storage backends send ``Content-Encoding`` for a file that is
+    itself compressed, such as a layer. The body then has the size of the file and must not be decompressed.
     """
     encoding = response.headers.get("Content-Encoding", "").strip().lower()
     if encoding in ("", "identity") or (size is not None and response.content_length == size):
@@ -39,13 +39,13 @@ async def chunks(
 
     Raises ContentMismatch for broken data or an unknown encoding.
     """
-    sent = _received(response.content, chunk_bytes)
+    sent = _receive(response.content, chunk_bytes)
     encoding = encoding_of(response, size)
     async for data in unwrapped(sent, encoding) if encoding else sent:
         yield data
 
 
-async def _received(content: aiohttp.StreamReader, chunk_bytes: int) -> AsyncIterator[bytes]:
+async def _receive(content: aiohttp.StreamReader, chunk_bytes: int) -> AsyncIterator[bytes]:
     """Yield a body as it arrives. If the connection is lost, yield all that did arrive before raising the error."""
     import aiohttp
 
@@ -63,13 +63,13 @@ async def _received(content: aiohttp.StreamReader, chunk_bytes: int) -> AsyncIte
 async def unwrapped(sent: AsyncIterable[bytes], encoding: str) -> AsyncIterator[bytes]:
     """Decompress a body. Raises ContentMismatch for broken data or an unknown encoding."""
     if encoding not in ("gzip", "x-gzip", "deflate"):
-        raise ContentMismatch(f'the answer comes as "{encoding}", though it was asked for as it is')
+        raise ContentMismatch(f'the response has the encoding "{encoding}", although identity was requested')
     inflater = _Inflater(encoding)
     async for data in sent:
         for piece in inflater.pieces(data):
             yield piece
     if not inflater.is_whole:
-        raise ContentMismatch(f"the answer, compressed by {encoding}, ends too soon")
+        raise ContentMismatch(f"the {encoding}-compressed response is truncated")
 
 
 class _Inflater:
@@ -89,7 +89,7 @@ class _Inflater:
             try:
                 piece = self._stream.decompress(data, _PIECE_BYTES)
             except zlib.error as err:
-                raise ContentMismatch(f"the answer's compression is broken: {err}") from err
+                raise ContentMismatch(f"the response's compressed data is corrupt: {err}") from err
             data, self.is_whole, is_full = self._stream.unconsumed_tail, self._stream.eof, len(piece) == _PIECE_BYTES
             if piece:
                 yield piece
@@ -106,5 +106,5 @@ async def read_bounded(response: aiohttp.ClientResponse, size_max: int) -> bytes
     async for chunk in chunks(response, 64 << 10):
         data += chunk
         if len(data) > size_max:
-            raise InvalidManifest(f"the answer is longer than {size_max} bytes")
+            raise InvalidManifest(f"the response is longer than {size_max} bytes")
     return bytes(data)

@@ -82,9 +82,9 @@ class Table:
         keeps its manifest: another manifest may list the same layers in another compression.
         """
         rows = {name: NameRow(image_id, target) for name, target in names.items()}
-        kept = self.images.get(image_id, ImageRow(manifest)).manifest
+        current = self.images.get(image_id, ImageRow(manifest)).manifest
         artifacts = {**self.artifacts, **{row.manifest.digest: row for row in referrers}}
-        images = {**self.images, image_id: ImageRow(kept)}
+        images = {**self.images, image_id: ImageRow(current)}
         return replace(self, images=images, names={**self.names, **rows}, artifacts=artifacts)
 
     def with_artifact(self, row: ArtifactRow, names: Mapping[str, Descriptor]) -> "Table":
@@ -93,20 +93,20 @@ class Table:
         rows = {name: NameRow(digest, target) for name, target in names.items()}
         return replace(self, artifacts={**self.artifacts, digest: row}, names={**self.names, **rows})
 
-    def without_artifacts(self, doomed: set[Digest]) -> "Table":
+    def without_artifacts(self, digests: set[Digest]) -> "Table":
         """Remove artifacts and their names."""
-        names = {name: row for name, row in self.names.items() if row.image_id not in doomed}
-        kept = {digest: row for digest, row in self.artifacts.items() if digest not in doomed}
-        return replace(self, artifacts=kept, names=names)
+        names = {name: row for name, row in self.names.items() if row.image_id not in digests}
+        remaining = {digest: row for digest, row in self.artifacts.items() if digest not in digests}
+        return replace(self, artifacts=remaining, names=names)
 
     def referrers_of(self, subject: Digest) -> list[Descriptor]:
         """The referrers of a manifest, sorted by digest."""
         manifests = [row.manifest for row in self.artifacts.values() if row.subject == subject]
         return sorted(manifests, key=lambda descriptor: descriptor.digest)
 
-    def without_names(self, doomed: set[str]) -> "Table":
+    def without_names(self, removed: set[str]) -> "Table":
         """Remove names."""
-        return replace(self, names={name: row for name, row in self.names.items() if name not in doomed})
+        return replace(self, names={name: row for name, row in self.names.items() if name not in removed})
 
     def without_image(self, image_id: Digest, keep_removed: bool) -> "Table":
         """Remove an image, its names, and its entries as a referrer.
@@ -130,7 +130,7 @@ def load(path: Path) -> Table:
     except FileNotFoundError:
         return Table()
     if body.get("version") != _VERSION:
-        raise ValueError(f"{path}: version {body.get('version')} of the catalog is not known to this release")
+        raise ValueError(f"{path}: version {body.get('version')} of the catalog is not supported by this release")
     images = {
         Digest(key): ImageRow(parse_descriptor(row["manifest"]), bool(row.get("removed")))
         for key, row in body["images"].items()

@@ -1,5 +1,4 @@
-"""Read registry settings from the ``certs.d`` directories of other tools: docker's certificates, containerd's
-``hosts.toml``.
+"""Read registry settings from other tools' ``certs.d`` directories: Docker certificates, containerd ``hosts.toml``.
 
 Like docker and containerd, read the directory of a registry at each use, so that changes need no restart.
 
@@ -44,39 +43,39 @@ class Directory:
 def read_directories(directories: Sequence[Path], registry: str) -> Directory:
     """Read all settings of ``host[:port]``: the certificates of all directories, and the first ``hosts.toml``.
 
-    Raises RegistriesFileError naming file and key.
+    Raises RegistriesFileError, which names the file and the key.
     """
     settings, trust = Directory(), Trust()
     for directory in directories:
-        place = next((place for name in _names(registry) if (place := directory / name).is_dir()), None)
-        if place is None:
+        path = next((path for name in _names(registry) if (path := directory / name).is_dir()), None)
+        if path is None:
             continue
-        if settings == Directory() and (place / "hosts.toml").exists():
-            settings = _read_hosts(place / "hosts.toml")
+        if settings == Directory() and (path / "hosts.toml").exists():
+            settings = _read_hosts(path / "hosts.toml")
         else:
-            trust += _certificates(place)
-    own = Host(settings.own.api, settings.own.trust + trust, settings.own.headers, settings.own.capabilities)
-    return Directory(own, settings.mirrors)
+            trust += _certificates(path)
+    registry_host = Host(settings.own.api, settings.own.trust + trust, settings.own.headers, settings.own.capabilities)
+    return Directory(registry_host, settings.mirrors)
 
 
 def _names(registry: str) -> list[str]:
     """The possible names of a registry's directory."""
     host, colon, port = registry.rpartition(":")
-    default = [] if is_loopback(registry) else ["_default"]  # other hosts do not mirror a registry of this machine
+    default = [] if is_loopback(registry) else ["_default"]  # other hosts do not mirror a registry on this host
     return [*([f"{host}_{port}_"] if colon else []), registry, *default]
 
 
-def _certificates(place: Path) -> Trust:
+def _certificates(directory: Path) -> Trust:
     """Read a directory in docker's layout. Raises RegistriesFileError for a certificate without its key."""
     try:
-        names = sorted(place.iterdir())
+        names = sorted(directory.iterdir())
     except OSError as err:
-        raise RegistriesFileError(f"cannot read {place}: {err.strerror}") from err
+        raise RegistriesFileError(f"cannot read {directory}: {err.strerror}") from err
     clients = []
     for certificate in (name for name in names if name.suffix == ".cert"):
         key = certificate.with_suffix(".key")
         if key not in names:
-            raise RegistriesFileError(f"{certificate} has no key: {key.name} is missing beside it")
+            raise RegistriesFileError(f"{certificate} has no key: {key.name} is missing from the same directory")
         clients.append((certificate, key))
     return Trust(tuple(name for name in names if name.suffix == ".crt"), tuple(clients))
 
@@ -94,40 +93,40 @@ def _read_hosts(file: Path) -> Directory:
 
 
 def _host(file: Path, url: str, table: dict[str, Any]) -> Host:
-    capabilities = frozenset(str(each).lower() for each in _listed(table.get("capabilities", [])))
+    capabilities = frozenset(str(name).lower() for name in _as_list(table.get("capabilities", [])))
     if unknown := capabilities - _CAPABILITIES:
-        raise RegistriesFileError(f"{file}: there is no capability {min(unknown)}: only pull, resolve and push")
+        raise RegistriesFileError(f"{file}: unknown capability {min(unknown)}: use pull, resolve or push")
     headers = table.get("header", {})
     if not isinstance(headers, dict):
-        raise RegistriesFileError(f"{file}: header is a table of names and values")
+        raise RegistriesFileError(f"{file}: header must be a table of names and values")
     return Host(
         _api(url, bool(table.get("override_path"))),
         Trust(
-            tuple(file.parent / str(each) for each in _listed(table.get("ca", []))),
-            tuple(_pair(file, each) for each in _listed(table.get("client", []))),
+            tuple(file.parent / str(path) for path in _as_list(table.get("ca", []))),
+            tuple(_pair(file, client) for client in _as_list(table.get("client", []))),
             bool(table.get("skip_verify")),
         ),
-        {str(name): ", ".join(map(str, _listed(value))) for name, value in headers.items()},
+        {str(name): ", ".join(map(str, _as_list(value))) for name, value in headers.items()},
         capabilities or frozenset(_CAPABILITIES),
     )
 
 
-def _api(url: str, is_whole: bool) -> str:
-    """The URL of the API. Add ``/v2`` unless the URL has it or ``override_path`` says that the path is complete."""
+def _api(url: str, override_path: bool) -> str:
+    """The URL of the API. Append ``/v2`` unless the URL ends with it or ``override_path`` is set."""
     if not url:
         return ""
     url = (url if "://" in url else f"https://{url}").rstrip("/")
-    if urlsplit(url).netloc == "docker.io":  # people write this host, but the registry has another one
+    if urlsplit(url).netloc == "docker.io":  # users write this host, but the registry is served at another
         url = url.replace("//docker.io", "//registry-1.docker.io", 1)
-    return url if is_whole or url.endswith("/v2") else f"{url}/v2"
+    return url if override_path or url.endswith("/v2") else f"{url}/v2"
 
 
 def _pair(file: Path, value: Any) -> tuple[Path, Path | None]:
-    names = [str(each) for each in _listed(value) if each]
+    names = [str(name) for name in _as_list(value) if name]
     if not 1 <= len(names) <= 2:
-        raise RegistriesFileError(f"{file}: client is a file, or pairs of a certificate and its key")
+        raise RegistriesFileError(f"{file}: client must be a file, or pairs of a certificate and its key")
     return file.parent / names[0], file.parent / names[1] if len(names) > 1 else None
 
 
-def _listed(value: Any) -> list[Any]:
+def _as_list(value: Any) -> list[Any]:
     return value if isinstance(value, list) else [value]

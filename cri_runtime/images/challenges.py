@@ -1,6 +1,6 @@
-"""Parse the ``WWW-Authenticate`` headers with which a registry asks for a login. Pure.
+"""Parse the ``WWW-Authenticate`` headers with which a registry requests authentication. Pure.
 
-Registries and the proxies before them may put several challenges into one header, leave values unquoted, and write
+Registries and the proxies in front of them may put several challenges into one header, leave values unquoted, and write
 names in any letter case. The parser accepts all of this.
 
 Source: RFC 9110, section 11.6.1, and the token protocol of the distribution project.
@@ -18,7 +18,7 @@ _ESCAPED = re.compile(r"\\(.)")
 
 @dataclass(frozen=True)
 class Challenge:
-    """One way to log in."""
+    """An authentication challenge."""
 
     scheme: str
     """Lower case."""
@@ -30,10 +30,10 @@ def parse_challenges(headers: Iterable[str]) -> list[Challenge]:
     """Parse every challenge of the headers, in order. Text that does not fit the grammar is skipped."""
     challenges: list[Challenge] = []
     for text in headers:
-        begun, position = len(challenges), 0
+        first_index, position = len(challenges), 0
         while position < len(text):
             parameter = _PARAMETER.match(text, position)
-            if parameter and len(challenges) > begun:
+            if parameter and len(challenges) > first_index:
                 name, quoted, single, bare = parameter.groups()
                 value = _ESCAPED.sub(r"\1", quoted) if quoted is not None else single if single is not None else bare
                 challenges[-1].parameters.setdefault(name.lower(), value)
@@ -46,19 +46,19 @@ def parse_challenges(headers: Iterable[str]) -> list[Challenge]:
     return challenges
 
 
-def scopes(asked: str, repository: str, actions: str, sources: Sequence[str] = ()) -> list[str]:
+def scopes(challenged: str, repository: str, actions: str, sources: Sequence[str] = ()) -> list[str]:
     """The scopes to request for a token: those in the registry's challenge, and those that the next request needs.
 
-    ``asked`` is the scope of the challenge. If the registry is behind a path, it has a longer repository name than the
-    client: that name replaces ours. ``sources`` are other repositories that the request reads from.
+    ``challenged`` is the scope of the challenge. A registry behind a path prefix uses a longer repository name than the
+    client, which then replaces the client's. ``sources`` are other repositories that the request reads from.
     """
-    wanted = {f"repository:{repository}": actions.split(",")} if repository else {}
-    wanted |= {f"repository:{source}": ["pull"] for source in sources}
-    for scope in asked.split():
-        resource, _, more = scope.rpartition(":")
+    by_resource = {f"repository:{repository}": actions.split(",")} if repository else {}
+    by_resource |= {f"repository:{source}": ["pull"] for source in sources}
+    for scope in challenged.split():
+        resource, _, extra_actions = scope.rpartition(":")
         if resource.endswith(f"/{repository}") and repository:
-            mine = wanted.pop(f"repository:{repository}", [])
-            wanted = {resource: mine, **wanted}
-        known = wanted.setdefault(resource, [])
-        known += [action for action in more.split(",") if action not in known]
-    return [f"{resource}:{','.join(names)}" for resource, names in wanted.items()]
+            requested_actions = by_resource.pop(f"repository:{repository}", [])
+            by_resource = {resource: requested_actions, **by_resource}
+        known = by_resource.setdefault(resource, [])
+        known += [action for action in extra_actions.split(",") if action not in known]
+    return [f"{resource}:{','.join(names)}" for resource, names in by_resource.items()]

@@ -27,11 +27,11 @@ class Content:
     @property
     def digests(self) -> set[Digest]:
         """Digests of the documents and blobs that are in the store."""
-        return {each.digest for each in (*self.documents, *self.blobs)}
+        return {descriptor.digest for descriptor in (*self.documents, *self.blobs)}
 
 
 def content_of(blobs: BlobStore, top: Descriptor) -> Content:
-    """Find everything below ``top``. An invalid document counts as one that refers to nothing. Blocks a little."""
+    """Find everything below ``top``. An invalid document counts as one that refers to nothing. Blocks briefly."""
     content = Content()
     _add(content, blobs, top, _DEPTH_MAX)
     return content

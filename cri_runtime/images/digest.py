@@ -1,4 +1,4 @@
-"""Digests as a type: ``Digest("sha256:…")`` cannot be made from a bad string (image-spec, descriptor.md#digests)."""
+"""The Digest type, a string that is validated on creation (image-spec, descriptor.md#digests)."""
 
 import hashlib
 import re
@@ -19,7 +19,7 @@ class Digest(str):
         """Validate ``text``."""
         match = _FORM.match(text)
         if match is None or len(match[2]) != _HEX_DIGITS[match[1]]:
-            raise InvalidDigest(f'"{text[:200]}" is not a digest; write sha256: and 64 lower-case hex digits')
+            raise InvalidDigest(f'"{text[:200]}" is not a digest; expected sha256: and 64 lowercase hex digits')
         return super().__new__(cls, text)
 
     @property
@@ -50,9 +50,9 @@ class Hasher:
         self._state: Any = hashlib.new(algorithm)
 
     def update(self, data: bytes | memoryview) -> None:
-        """Take the next bytes."""
+        """Hash the next bytes."""
         self._state.update(data)
 
     def digest(self) -> Digest:
-        """The digest of everything taken so far."""
+        """The digest of all bytes so far."""
         return Digest(f"{self.algorithm}:{self._state.hexdigest()}")

@@ -1,4 +1,4 @@
-"""Docker's view of the image service's messages: its filters and its document. ``ctl image`` and the engine use it."""
+"""Docker's image filters and inspect format, for the image service's messages. Used by ``ctl image`` and the engine."""
 
 import json
 import re
@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 
 
 async def matching(
-    listed: Sequence["Image"],
+    images: Sequence["Image"],
     filters: Mapping[str, Sequence[str]],
     find: Callable[[str], Awaitable["Image"]],
     until_s: float | None = None,
@@ -25,7 +25,7 @@ async def matching(
     """
     ends = [(await find(name)).created_s for name in filters.get("before", ())] + ([] if until_s is None else [until_s])
     starts = [(await find(name)).created_s for name in filters.get("since", ())]
-    dangling = {_truth(value) for value in filters.get("dangling", ())}
+    dangling = {_parse_bool(value) for value in filters.get("dangling", ())}
     patterns = [_regex(pattern) for pattern in filters.get("reference", ())]
 
     def is_match(image: "Image") -> bool:
@@ -39,12 +39,12 @@ async def matching(
             and (not patterns or _keep_names(image, patterns))
         )
 
-    return [*filter(is_match, listed)]
+    return [*filter(is_match, images)]
 
 
-def _truth(value: str) -> bool:
+def _parse_bool(value: str) -> bool:
     if value.lower() not in ("true", "false", "1", "0"):
-        raise ImageInputError(f"invalid filter 'dangling={value}': true or false is expected")
+        raise ImageInputError(f"invalid filter 'dangling={value}': expected true or false")
     return value.lower() in ("true", "1")
 
 
@@ -79,9 +79,9 @@ def repository(name: str) -> str:
     return familiar(parse(name).name)
 
 
-def document_of(answer: "InspectResponse") -> dict[str, Any]:
+def document_of(response: "InspectResponse") -> dict[str, Any]:
     """What ``docker image inspect`` shows, without the fields that the image does not set."""
-    image, config = answer.image, json.loads(answer.config)
+    image, config = response.image, json.loads(response.config)
     rootfs, history = config.get("rootfs") or {}, config.get("history") or [{}]
     optional = {
         "Comment": config.get("comment") or history[-1].get("comment"),

@@ -1,8 +1,8 @@
-"""Download one blob, across lost connections, outages and earlier pulls.
+"""Download one blob, resuming after lost connections, outages and interrupted pulls.
 
-The bytes go to the blob's partial file (``blobs.py``), and each request asks for what that file lacks. A download
-continues for as long as the file grows, and fails after ``Remote.outage_s`` seconds without progress. Nothing in the
-partial file is trusted: the digest of the whole blob decides.
+The data is written to the blob's partial file (``blobs.py``), and each request fetches the missing range. A download
+continues for as long as the file grows, and fails after ``Remote.outage_s`` seconds without progress. The partial file
+is not trusted: the digest of the complete blob is verified.
 """
 
 from __future__ import annotations
@@ -85,7 +85,7 @@ async def _request_rest(remote: Remote, url: str, blob: Descriptor, writer: Blob
             chunk = data[skip:]
             skip -= min(skip, len(data))
             if writer.size + len(chunk) > blob.size:
-                raise ContentMismatch(f"{blob.digest}: more than the promised {blob.size} bytes arrive")
+                raise ContentMismatch(f"{blob.digest}: received more than the expected {blob.size} bytes")
             await to_its_end(asyncio.to_thread(writer.write, chunk))
             report(Progress(blob.digest, "downloading", writer.size, blob.size))
         if writer.size < blob.size and not _claims_whole_blob(response):
@@ -96,8 +96,8 @@ def _continues_at(response: aiohttp.ClientResponse, offset: int) -> bool:
     """Whether a response has the whole blob, or its bytes from ``offset`` on without added compression."""
     if response.status != 206:
         return response.status == 200
-    sent = response.headers.get("Content-Range", "").lower().removeprefix("bytes").strip()
-    return not encoding_of(response) and (not sent or sent.startswith(f"{offset}-"))
+    content_range = response.headers.get("Content-Range", "").lower().removeprefix("bytes").strip()
+    return not encoding_of(response) and (not content_range or content_range.startswith(f"{offset}-"))
 
 
 def _claims_whole_blob(response: aiohttp.ClientResponse) -> bool:

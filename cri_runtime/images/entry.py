@@ -30,12 +30,12 @@ def names_of(path: str) -> Rel:
     names = split(path)
     encoded = [os.fsencode(name) for name in names]
     if "\0" in path or any(len(name) > _NAME_BYTES_MAX for name in encoded) or len(path) > _PATH_BYTES_MAX:
-        raise UnsafeLayer(f'"{path[:100]}": no file can have this name')
+        raise UnsafeLayer(f'"{path[:100]}": invalid file name')
     depth = 0
     for name in names:
         depth += -1 if name == ".." else 1
         if depth < 0:
-            raise UnsafeLayer(f'"{path}": leads out of the image')
+            raise UnsafeLayer(f'"{path}": escapes the root of the image')
     return resolve(names, lambda _: None) if ".." in names else names
 
 
@@ -43,21 +43,21 @@ def hidden_name(path: str, name: str) -> str:
     """The name of the file that a whiteout deletes. Raises UnsafeLayer if it is not a file name."""
     hidden = name.removeprefix(WHITEOUT_PREFIX)
     if hidden in ("", ".", ".."):
-        raise UnsafeLayer(f'"{path}": a whiteout of nothing')
+        raise UnsafeLayer(f'"{path}": invalid whiteout name')
     return hidden
 
 
 def target_of(name: str, linkname: str) -> str:
-    """The target of the symbolic link ``name``, which may be any path. Raises UnsafeLayer if no link can have it."""
+    """The target of the symbolic link ``name``, which may be any path. Raises UnsafeLayer if it is invalid."""
     if not linkname or "\0" in linkname or len(linkname) > _PATH_BYTES_MAX:
-        raise UnsafeLayer(f'"{name}": a link to nowhere')
+        raise UnsafeLayer(f'"{name}": invalid link target')
     return linkname
 
 
 def check_owner(name: str, uid: int, gid: int) -> None:
     """Raise UnsafeLayer for impossible user or group ids."""
     if not (0 <= uid <= _ID_MAX and 0 <= gid <= _ID_MAX):
-        raise UnsafeLayer(f'"{name}": the owner {uid}:{gid} cannot be')
+        raise UnsafeLayer(f'"{name}": invalid owner {uid}:{gid}')
 
 
 def mtime_ns_of(entry: tarfile.TarInfo) -> int:
@@ -71,9 +71,9 @@ def ns_of(seconds: int | str) -> int:
     """Convert seconds, perhaps with a fraction, to nanoseconds, limited to the range that file systems support."""
     if isinstance(seconds, int):
         return min(max(seconds, 0), _MTIME_S_MAX) * 1_000_000_000
-    whole, _, fraction = seconds.partition(".")
-    if whole.isascii() and whole.isdecimal() and len(whole) <= 10 and (not fraction or fraction.isdecimal()):
-        return int(whole) * 1_000_000_000 + int((fraction + "000000000")[:9])
+    integer, _, fraction = seconds.partition(".")
+    if integer.isascii() and integer.isdecimal() and len(integer) <= 10 and (not fraction or fraction.isdecimal()):
+        return int(integer) * 1_000_000_000 + int((fraction + "000000000")[:9])
     from decimal import Decimal, InvalidOperation  # imported only for unusual notations
 
     try:

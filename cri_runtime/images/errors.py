@@ -1,4 +1,4 @@
-"""The errors of images. No gRPC here; ``service/images.py`` maps the tree to status codes.
+"""Image errors. They are independent of gRPC; ``service/images.py`` maps them to status codes.
 
 ::
 
@@ -24,7 +24,7 @@
 
 
 class ImageError(Exception):
-    """Root of the tree."""
+    """The base class of all image errors."""
 
 
 class ImageInputError(ImageError):
@@ -67,12 +67,12 @@ class ImageNotFound(ImageError):
     """No image of the store has this name or id. ``reference`` is the requested name or id."""
 
     def __init__(self, reference: str) -> None:
-        super().__init__(f'no image "{reference}" here; pull or build it first')
+        super().__init__(f'no image "{reference}" on this node; pull or build it first')
         self.reference = reference
 
 
 class AmbiguousId(ImageError):
-    """The ids of several images begin with this prefix. Give more digits."""
+    """The IDs of several images begin with this prefix."""
 
 
 class ImageInUse(ImageError):
@@ -105,7 +105,7 @@ class RegistryUnavailable(RegistryError):
 
 
 class RegistryDenied(RegistryError):
-    """The registry does not permit this login to do that."""
+    """The registry denies the operation for these credentials."""
 
 
 class NotInRegistry(RegistryError):

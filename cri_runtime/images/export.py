@@ -19,8 +19,8 @@ def export(lower: list[Path]) -> Iterator[bytes]:
 
     Raises OSError.
     """
-    with ExitStack() as opened:
-        stack = Stack([opened.enter_context(Tree(path)) for path in lower])
+    with ExitStack() as cleanup:
+        stack = Stack([cleanup.enter_context(Tree(path)) for path in lower])
         links: dict[tuple[int, int], str] = {}
         for rel, entry in _walk(stack):
             yield from _entry(stack, rel, entry, links)

@@ -63,7 +63,7 @@ def _by_prefix(table: Table, reference: str) -> Digest:
         raise ImageNotFound(reference)
     matches = [i for i, row in table.images.items() if i.hex.startswith(match[1]) and not row.removed]
     if len(matches) > 1:
-        raise AmbiguousId(f'"{reference}" begins the ids of {len(matches)} images; give more digits')
+        raise AmbiguousId(f'"{reference}" is a prefix of the IDs of {len(matches)} images; specify more digits')
     if not matches:
         raise ImageNotFound(reference)
     return matches[0]

@@ -1,7 +1,7 @@
 """Read the tar headers of a layer, in order.
 
-A fast parser reads nearly all of them, :mod:`tarfile` the others. This saves a third of the processor time of a layer
-with many small files.
+A fast parser reads nearly all of them, and :mod:`tarfile` reads the rest. This saves a third of the CPU time for a
+layer with many small files.
 
 The fast parser reads what archive/tar, GNU tar, bsdtar and Python write for files, directories and links: octal
 numbers, and optionally an extended header before the header (POSIX.1-2017, pax, "ustar Interchange Format" and "pax
@@ -49,7 +49,7 @@ class Header:
 
 
 def headers(layer: LayerReader) -> Iterator[tuple[Header, tarfile.TarFile]]:
-    """Yield every entry up to the end mark. The content of the entry is next in ``layer``; its unread rest is skipped.
+    """Yield every entry up to the end marker. Its content comes next in ``layer``; any unread content is skipped.
 
     As with Go's archive/tar, the stream may be empty, and may end right after the content of its last file.
     Raises UnsafeLayer if the layer is not a tar stream or ends inside a file.
@@ -69,7 +69,7 @@ def headers(layer: LayerReader) -> Iterator[tuple[Header, tarfile.TarFile]]:
                     return
                 header = _next(layer, tar)
     except tarfile.TarError as err:
-        raise UnsafeLayer(f"the layer is no proper tar stream: {err}") from err
+        raise UnsafeLayer(f"the layer is not a valid tar stream: {err}") from err
 
 
 def _next(layer: LayerReader, tar: tarfile.TarFile) -> Header | None:
@@ -79,9 +79,9 @@ def _next(layer: LayerReader, tar: tarfile.TarFile) -> Header | None:
         header = _plain(layer, tar, block)
         if header is not None:
             return header
-    at, header = layer.tell(), _by_tarfile(tar)
+    offset, header = layer.tell(), _by_tarfile(tar)
     if header is None and any(block):
-        raise UnsafeLayer(f"the layer is no proper tar stream: at byte {at} stands neither an entry nor the end mark")
+        raise UnsafeLayer(f"the layer is not a valid tar stream: expected an entry or the end marker at byte {offset}")
     return header
 
 
@@ -123,7 +123,7 @@ def _plain(layer: LayerReader, tar: tarfile.TarFile, block: bytes) -> Header | N
         if block[156:157] != tarfile.XHDTYPE:
             return _take(layer, tar, _parse(block), _BLOCK)
         size = _octal(block[124:136])
-        if not _checked(block) or not 0 < size <= _PAX_BYTES_MAX:
+        if not _has_valid_checksum(block) or not 0 < size <= _PAX_BYTES_MAX:
             return None
         end = _BLOCK + size + -size % _BLOCK
         blocks = layer.peek(end + _BLOCK)
@@ -147,7 +147,7 @@ def _take(layer: LayerReader, tar: tarfile.TarFile, header: Header, size: int) -
 def _parse(block: bytes) -> Header:
     """Parse one header block. Raises ValueError, IndexError, struct.error if it does not have the usual form."""
     name, mode, uid, gid, size, mtime, _, kind, link, magic, prefix = _FIELDS.unpack(block)
-    if kind not in _PLAIN or not _checked(block):
+    if kind not in _PLAIN or not _has_valid_checksum(block):
         raise ValueError("not plain")
     path = _text(prefix) + "/" + _text(name) if magic == _POSIX and prefix[0] else _text(name)
     if kind == tarfile.DIRTYPE:
@@ -155,8 +155,8 @@ def _parse(block: bytes) -> Header:
     return Header(path, kind, _octal(mode), _octal(uid), _octal(gid), _octal(size), ns_of(_octal(mtime)), _text(link))
 
 
-def _checked(block: bytes) -> bool:
-    """Whether the checksum is right. The lower half of Adler-32 is the sum of all bytes plus one."""
+def _has_valid_checksum(block: bytes) -> bool:
+    """Whether the checksum is correct. The lower half of Adler-32 is the sum of all bytes plus one."""
     total = _octal(block[148:156]) - 8 * ord(" ") + sum(block[148:156])
     return zlib.adler32(block) & 0xFFFF == (total + 1) % _ADLER
 
@@ -168,7 +168,7 @@ def _extend(header: Header, records: bytes) -> bool:
         length = int(records[at : records.index(b" ", at)])
         key, equals, raw = records[at : at + length].partition(b" ")[2].partition(b"=")
         if length <= 0 or not equals or raw[-1:] != b"\n" or at + length > len(records):
-            raise ValueError("no record")
+            raise ValueError("invalid record")
         if not _apply(header, key.decode("utf-8", "surrogateescape"), raw[:-1]):
             return False
         at += length
@@ -194,7 +194,7 @@ def _apply(header: Header, key: str, raw: bytes) -> bool:
 
 def _number(raw: bytes) -> int:
     if not raw.isdigit():
-        raise ValueError("no number")
+        raise ValueError("not a number")
     return int(raw)
 
 

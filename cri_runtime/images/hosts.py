@@ -1,6 +1,6 @@
 """Find the endpoints of a registry and their settings: from the ``--registries`` file, ``certs.d``, and defaults.
 
-The file is TOML, one table per registry host as it stands in image names::
+The file is TOML, with one table per registry host as it appears in image names::
 
     ["registry.k8s.io"]
     mirrors = ["http://127.0.0.1:5000"]   # tried first, in order
@@ -38,7 +38,7 @@ _KEYS = {"mirrors", "ca", "cert", "key", "insecure", "username", "password", "pa
 
 @dataclass(frozen=True)
 class Auth:
-    """A login; anonymous if all fields are empty."""
+    """Registry credentials; anonymous if all fields are empty."""
 
     username: str = ""
     password: str = field(default="", repr=False)
@@ -116,19 +116,19 @@ class Registries:
         Raises RegistriesFileError for a file that cannot be used.
         """
         settings = self._table(registry)
-        endpoints = [each for url in settings.mirrors for each in self._mirror(registry, url)]
+        endpoints = [endpoint for url in settings.mirrors for endpoint in self._mirror(registry, url)]
         directory = read_directories(self.directories, registry)
         endpoints += [self._host(registry, host) for host in directory.mirrors if "pull" in host.capabilities]
-        return [*endpoints, self._own(registry, settings, directory, auth)]
+        return [*endpoints, self._primary_endpoint(registry, settings, directory, auth)]
 
     def upstream(self, url: str) -> Endpoint:
         """The registry at a URL, with the login and the certificates of its host. Raises as :meth:`endpoints`."""
-        address, login = _without_login(url)
-        host = _known_as(urlsplit(address).netloc)
+        address, login = _split_credentials(url)
+        host = _canonical_host(urlsplit(address).netloc)
         settings = self._table(host)
-        own = read_directories(self.directories, host).own
-        tls = (settings.trust + own.trust).for_aiohttp()
-        return Endpoint(host, address, login or settings.auth, tls, root=_root(address), headers=own.headers)
+        host_config = read_directories(self.directories, host).own
+        tls = (settings.trust + host_config.trust).for_aiohttp()
+        return Endpoint(host, address, login or settings.auth, tls, root=_root(address), headers=host_config.headers)
 
     def url(self, registry: str) -> str:
         """The base URL of the registry itself."""
@@ -141,12 +141,12 @@ class Registries:
     def _table(self, registry: str) -> Settings:
         return self.tables.get(registry) or self.tables.get(registry.lower()) or Settings()
 
-    def _own(self, registry: str, settings: Settings, directory: Directory, auth: Auth | None) -> Endpoint:
+    def _primary_endpoint(self, registry: str, settings: Settings, directory: Directory, auth: Auth | None) -> Endpoint:
         """The endpoint of the registry itself, or the server that a ``hosts.toml`` defines for it."""
         trust = settings.trust + directory.own.trust
         tls, root, headers = trust.for_aiohttp(), directory.own.api, directory.own.headers
         if root:
-            host = _known_as(urlsplit(root).netloc)
+            host = _canonical_host(urlsplit(root).netloc)
             login = (auth or settings.auth) if host == registry else self._table(host).auth
             return Endpoint(registry, _origin(root), login, tls, root=root, headers=headers)
         url = self.url(registry)
@@ -161,30 +161,40 @@ class Registries:
 
     def _mirror(self, registry: str, url: str) -> Iterator[Endpoint]:
         """The endpoints of a mirror in the file. Its path may belong before or after ``/v2``: try both."""
-        address, login = _without_login(url)
-        host = _known_as(urlsplit(address).netloc)
-        own, theirs = self._table(host), read_directories(self.directories, host).own
-        ours = self._table(registry)  # its CA applies to its mirrors too
-        trust = Trust((ours.ca,) if ours.ca else (), (), ours.insecure) + own.trust + theirs.trust
+        address, login = _split_credentials(url)
+        host = _canonical_host(urlsplit(address).netloc)
+        mirror_settings, host_config = self._table(host), read_directories(self.directories, host).own
+        registry_settings = self._table(registry)  # its CA applies to its mirrors too
+        trust = (
+            Trust((registry_settings.ca,) if registry_settings.ca else (), (), registry_settings.insecure)
+            + mirror_settings.trust
+            + host_config.trust
+        )
         endpoint = Endpoint(
-            registry, address, login or own.auth, trust.for_aiohttp(), True, _root(address), headers=theirs.headers
+            registry,
+            address,
+            login or mirror_settings.auth,
+            trust.for_aiohttp(),
+            True,
+            _root(address),
+            headers=host_config.headers,
         )
         yield endpoint
         path = urlsplit(address).path
         if path and not endpoint.root:
             origin = _origin(address)
             yield Endpoint(
-                registry, origin, endpoint.auth, endpoint.tls, True, f"{origin}/v2{path}", headers=theirs.headers
+                registry, origin, endpoint.auth, endpoint.tls, True, f"{origin}/v2{path}", headers=host_config.headers
             )
 
     def _host(self, registry: str, host: Host) -> Endpoint:
         """The endpoint of a mirror in a ``hosts.toml``."""
-        own = self._table(_known_as(urlsplit(host.api).netloc))
+        settings = self._table(_canonical_host(urlsplit(host.api).netloc))
         return Endpoint(
             registry,
             _origin(host.api),
-            own.auth,
-            (host.trust + own.trust).for_aiohttp(),
+            settings.auth,
+            (host.trust + settings.trust).for_aiohttp(),
             True,
             host.api,
             headers=host.headers,
@@ -192,7 +202,7 @@ class Registries:
         )
 
 
-def _known_as(host: str) -> str:
+def _canonical_host(host: str) -> str:
     """The name of a registry's host in image names."""
     return DOCKER_HUB if host in _DOCKER_HUB_HOSTS else host
 
@@ -207,7 +217,7 @@ def _root(url: str) -> str:
     return url if "v2" in urlsplit(url).path.split("/") else ""
 
 
-def _without_login(url: str) -> tuple[str, Auth | None]:
+def _split_credentials(url: str) -> tuple[str, Auth | None]:
     """Split a URL into the URL without final slash and ``user:password@``, and the login; None if it has none."""
     parts = urlsplit(url)
     user, at, host = parts.netloc.rpartition("@")
@@ -219,7 +229,7 @@ def _without_login(url: str) -> tuple[str, Auth | None]:
 def load_registries(path: Path | None) -> Registries:
     """Read the registries file. The result reads it again when it has changed. None means no file.
 
-    Raises RegistriesFileError naming the fault. Later uses of the result may raise it too.
+    Raises RegistriesFileError, which describes the problem. Later uses of the result may raise it too.
     """
     if path is None:
         return Registries(directories=SYSTEM_DIRECTORIES)
@@ -264,8 +274,8 @@ def _tables(body: Mapping[str, Any], prefix: str = "") -> Iterator[tuple[str, An
             if not prefix:
                 yield name, value
             continue
-        inner = {key: each for key, each in value.items() if isinstance(each, dict)}
-        plain = {key: each for key, each in value.items() if key not in inner}
+        inner = {key: item for key, item in value.items() if isinstance(item, dict)}
+        plain = {key: item for key, item in value.items() if key not in inner}
         if plain or not inner:
             yield prefix + name, plain
         yield from _tables(inner, f"{prefix}{name}.")
@@ -273,7 +283,7 @@ def _tables(body: Mapping[str, Any], prefix: str = "") -> Iterator[tuple[str, An
 
 def _key(name: str) -> str:
     """Normalize a host to its form in image names."""
-    return _known_as(name.strip().lower().removeprefix("https://").removeprefix("http://").partition("/")[0])
+    return _canonical_host(name.strip().lower().removeprefix("https://").removeprefix("http://").partition("/")[0])
 
 
 def _settings(path: Path, registry: str, table: Any) -> Settings:
@@ -282,14 +292,14 @@ def _settings(path: Path, registry: str, table: Any) -> Settings:
         raise RegistriesFileError(f"{where} is not a table")
     unknown = set(table) - _KEYS
     if unknown:
-        raise RegistriesFileError(f"{where} has the unknown key {min(unknown)}; there are {', '.join(sorted(_KEYS))}")
+        raise RegistriesFileError(f"{where} has the unknown key {min(unknown)}; valid keys: {', '.join(sorted(_KEYS))}")
     mirrors = table.get("mirrors", [])
     if not isinstance(mirrors, list) or not all(_is_url(mirror) for mirror in mirrors):
-        raise RegistriesFileError(f"{where}: mirrors is a list of http:// or https:// URLs")
+        raise RegistriesFileError(f"{where}: mirrors must be a list of http:// or https:// URLs")
     if not isinstance(table.get("insecure", False), bool):
-        raise RegistriesFileError(f"{where}: insecure is true or false")
+        raise RegistriesFileError(f"{where}: insecure must be true or false")
     if table.get("key") and not table.get("cert"):
-        raise RegistriesFileError(f"{where}: key belongs to a client certificate: name that as cert")
+        raise RegistriesFileError(f"{where}: key requires a client certificate: set cert")
     return Settings(
         tuple(mirrors),
         _file(path, table, "ca"),

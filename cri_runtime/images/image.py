@@ -1,4 +1,4 @@
-"""The values in which the store describes its images, its artifacts and its disk usage."""
+"""The data classes that describe the store's images, artifacts and disk usage."""
 
 from dataclasses import dataclass
 
@@ -44,7 +44,7 @@ class Image:
 
 @dataclass(frozen=True)
 class Artifact:
-    """Something that is stored and sent like an image but is none: a chart, a signature, a bill of materials."""
+    """Content that is stored and transferred like an image but is not one, such as a chart, a signature or an SBOM."""
 
     manifest: Descriptor
     """With its artifact type and annotations."""

@@ -50,12 +50,12 @@ class LayerReader(io.RawIOBase):
         self._hasher = Hasher()
         self._ahead = ahead
         self._worker = _thread() if ahead else None
-        self._coming: deque[Future[bytes]] = deque()
-        self._left = memoryview(b"")
+        self._prefetched: deque[Future[bytes]] = deque()
+        self._buffer = memoryview(b"")
         self._position = 0
 
     def close(self) -> None:
-        """End the thread. The caller closes the blob."""
+        """Stop the thread. The caller closes the blob."""
         if self._worker is not None:
             self._worker.shutdown(cancel_futures=True)
         super().close()
@@ -66,45 +66,45 @@ class LayerReader(io.RawIOBase):
 
     def readinto(self, buffer: memoryview) -> int:  # type: ignore[override]
         """Copy bytes of the next chunk into ``buffer`` and return their number; 0 at the end."""
-        count = min(len(buffer), len(self._left) or self._more())
-        buffer[:count] = self._left[:count]
+        count = min(len(buffer), len(self._buffer) or self._next_chunk())
+        buffer[:count] = self._buffer[:count]
         self.skip(count)
         return count
 
     def read(self, size: int = -1) -> bytes:
         """Read ``size`` bytes, fewer only at the end; all the rest if ``size`` is negative."""
-        if 0 <= size <= len(self._left):
-            data = bytes(self._left[:size])
+        if 0 <= size <= len(self._buffer):
+            data = bytes(self._buffer[:size])
             self.skip(size)
             return data
         parts = []
-        while size and (self._left or self._more()):
-            count = len(self._left) if size < 0 else min(size, len(self._left))
-            parts.append(bytes(self._left[:count]))
+        while size and (self._buffer or self._next_chunk()):
+            count = len(self._buffer) if size < 0 else min(size, len(self._buffer))
+            parts.append(bytes(self._buffer[:count]))
             self.skip(count)
             size -= count if size > 0 else 0
         return b"".join(parts)
 
     def peek(self, size: int) -> bytes:
         """Return the next ``size`` bytes, fewer only at the end, without moving the position."""
-        while len(self._left) < size:
-            before = self._left
-            if not self._more():
-                self._left = before
+        while len(self._buffer) < size:
+            previous = self._buffer
+            if not self._next_chunk():
+                self._buffer = previous
                 break
-            if before:
-                self._left = memoryview(bytes(before) + self._left)
-        return bytes(self._left[:size])
+            if previous:
+                self._buffer = memoryview(bytes(previous) + self._buffer)
+        return bytes(self._buffer[:size])
 
     def skip(self, size: int) -> None:
         """Skip bytes that :meth:`peek` has returned."""
-        self._left = self._left[size:]
+        self._buffer = self._buffer[size:]
         self._position += size
 
     def piece(self, size: int) -> memoryview:
         """Read up to ``size`` bytes of the next chunk without copying them; empty at the end."""
-        count = min(size, len(self._left) or self._more())
-        piece = self._left[:count]
+        count = min(size, len(self._buffer) or self._next_chunk())
+        piece = self._buffer[:count]
         self.skip(count)
         return piece
 
@@ -115,9 +115,9 @@ class LayerReader(io.RawIOBase):
     def seek(self, offset: int, whence: int = io.SEEK_SET) -> int:
         """Skip forward to ``offset``, or to the end. Raises OSError for an offset before the position."""
         if whence != io.SEEK_SET or offset < self._position:
-            raise io.UnsupportedOperation("a layer is read forward")
-        while self._position < offset and (self._left or self._more()):
-            self.skip(min(len(self._left), offset - self._position))
+            raise io.UnsupportedOperation("a layer can only be read forward")
+        while self._position < offset and (self._buffer or self._next_chunk()):
+            self.skip(min(len(self._buffer), offset - self._position))
         return self._position
 
     @property
@@ -127,19 +127,19 @@ class LayerReader(io.RawIOBase):
 
     def diff_id(self) -> Digest:
         """Read to the end and return the digest of all the uncompressed bytes."""
-        while self._more():
+        while self._next_chunk():
             pass
         return self._hasher.digest()
 
-    def _more(self) -> int:
+    def _next_chunk(self) -> int:
         """Replace the rest of the current chunk by the next chunk, and return its size; 0 at the end."""
         if self._worker is None:
-            self._left = memoryview(self._unpack())
-            return len(self._left)
-        while len(self._coming) < self._ahead:
-            self._coming.append(self._worker.submit(self._unpack))
-        self._left = memoryview(self._coming.popleft().result())
-        return len(self._left)
+            self._buffer = memoryview(self._unpack())
+            return len(self._buffer)
+        while len(self._prefetched) < self._ahead:
+            self._prefetched.append(self._worker.submit(self._unpack))
+        self._buffer = memoryview(self._prefetched.popleft().result())
+        return len(self._buffer)
 
     def _unpack(self) -> bytes:
         """Decompress the next non-empty chunk; empty at the end. Runs in the thread if there is one."""
@@ -174,9 +174,9 @@ def _gunzip(blob: BinaryIO) -> Iterator[bytes]:
             yield engine.decompress(data, CHUNK_BYTES << 1)
             data = engine.unused_data if engine.eof else engine.unconsumed_tail
             if not data and not (data := blob.read(CHUNK_BYTES)) and not engine.eof:
-                raise UnsafeLayer("the layer's gzip stream ends too early")
+                raise UnsafeLayer("the layer's gzip stream is truncated")
     except isal_zlib.error as err:  # type: ignore[misc]
-        raise UnsafeLayer(f"the layer's gzip stream is broken: {err}") from err
+        raise UnsafeLayer(f"the layer's gzip stream is corrupt: {err}") from err
 
 
 def _unzstd(blob: BinaryIO) -> Iterator[bytes]:
@@ -188,7 +188,7 @@ def _unzstd(blob: BinaryIO) -> Iterator[bytes]:
             while chunk := stream.read(CHUNK_BYTES):
                 yield chunk
         except zstandard.ZstdError as err:
-            raise UnsafeLayer(f"the layer's zstd stream is broken: {err}") from err
+            raise UnsafeLayer(f"the layer's zstd stream is corrupt: {err}") from err
 
 
 @dataclass(frozen=True)
@@ -211,7 +211,7 @@ class LayerWriter:
         self._engine = zlib.compressobj(_GZIP_LEVEL, zlib.DEFLATED, zlib.MAX_WBITS | 16)
         self._hasher = Hasher()
         self._size = 0
-        self._waiting = bytearray()
+        self._pending = bytearray()
 
     def __enter__(self) -> "LayerWriter":
         return self
@@ -226,13 +226,13 @@ class LayerWriter:
         """
         entry.uname = entry.gname = ""
         self._write(header_bytes(entry))
-        left = entry.size
-        while left:
-            chunk = content.read(min(left, CHUNK_BYTES)) if content else b""
+        remaining = entry.size
+        while remaining:
+            chunk = content.read(min(remaining, CHUNK_BYTES)) if content else b""
             if not chunk:
                 raise OSError(f'"{entry.name}" is shorter than its {entry.size} bytes')
             self._write(chunk)
-            left -= len(chunk)
+            remaining -= len(chunk)
         self._write(bytes(-entry.size % tarfile.BLOCKSIZE))
 
     def commit(self) -> WrittenLayer:
@@ -255,13 +255,13 @@ class LayerWriter:
 
     def _write(self, data: bytes) -> None:
         self._size += len(data)
-        self._waiting += data
-        if len(self._waiting) >= CHUNK_BYTES:
+        self._pending += data
+        if len(self._pending) >= CHUNK_BYTES:
             self._compress()
 
     def _compress(self) -> None:
-        data = bytes(self._waiting)
-        self._waiting.clear()
+        data = bytes(self._pending)
+        self._pending.clear()
         self._hasher.update(data)
         self._blob.write(self._engine.compress(data))
 
@@ -297,7 +297,7 @@ def symlink_entry(name: str, target: str, uid: int = 0, gid: int = 0, mtime: flo
 def special_entry(
     name: str, st: os.stat_result, mode: int, uid: int = 0, gid: int = 0, mtime: float = 0
 ) -> tarfile.TarInfo:
-    """The entry of a device or fifo. ``st`` says which."""
+    """The entry of a device or FIFO. ``st`` determines the type."""
     entry = _entry(name, _SPECIAL[stat.S_IFMT(st.st_mode)], mode, uid, gid, mtime)
     entry.devmajor, entry.devminor = os.major(st.st_rdev), os.minor(st.st_rdev)
     return entry

@@ -11,11 +11,11 @@ def clear(directory: Path) -> None:
     """Create ``directory``, or empty it if it exists.
 
     An interrupted build may have left a million files. So that the caller need not wait for their removal, one rename
-    moves them aside and a thread removes them. If the process is killed before the end, the next call continues.
+    moves them aside and a thread removes them. If the process is killed first, the next call resumes the removal.
     """
     aside = f"{directory.name}.gone-"
     if directory.exists() and any(directory.iterdir()):
         directory.rename(directory.with_name(aside + secrets.token_hex(8)))
     directory.mkdir(parents=True, exist_ok=True, mode=0o700)
-    for gone in directory.parent.glob(f"{aside}*"):
-        threading.Thread(target=remove_tree, args=(gone,), name="leftovers", daemon=True).start()
+    for renamed in directory.parent.glob(f"{aside}*"):
+        threading.Thread(target=remove_tree, args=(renamed,), name="leftovers", daemon=True).start()

@@ -26,7 +26,7 @@ INDEXES = (OCI_INDEX, DOCKER_INDEX)
 MANIFESTS = (OCI_MANIFEST, DOCKER_MANIFEST)
 CONFIGS = (OCI_CONFIG, DOCKER_CONFIG)
 """Media types of image configs. A manifest with another type of config is an artifact (image-spec, manifest.md)."""
-_SPEAKS = "vnd.docker.reference.type"
+_REFERENCE_TYPE = "vnd.docker.reference.type"
 """BuildKit's annotation of an index entry that describes another entry, such as an attestation."""
 EMPTY_JSON = "application/vnd.oci.empty.v1+json"
 
@@ -51,10 +51,10 @@ class Platform:
         """``os/architecture[/variant]``."""
         return "/".join(filter(None, (self.os, self.architecture, self.variant)))
 
-    def fits(self, wanted: "Platform") -> bool:
-        """Whether a program for this platform runs on ``wanted``. Without a variant it runs on all variants."""
-        return (self.os, self.architecture) == (wanted.os, wanted.architecture) and (
-            not self.variant or self.variant in runs(wanted.architecture, wanted.variant)
+    def fits(self, target: "Platform") -> bool:
+        """Whether a program for this platform runs on ``target``. Without a variant it runs on all variants."""
+        return (self.os, self.architecture) == (target.os, target.architecture) and (
+            not self.variant or self.variant in runs(target.architecture, target.variant)
         )
 
     @classmethod
@@ -62,12 +62,12 @@ class Platform:
         """Parse ``linux/arm64/v8``. Raises InvalidManifest."""
         parts = text.split("/")
         if not 2 <= len(parts) <= 3 or not all(parts):
-            raise InvalidManifest(f'"{text}" is not a platform; write os/architecture, for instance linux/amd64')
+            raise InvalidManifest(f'"{text}" is not a platform; expected os/architecture, for example linux/amd64')
         return cls(*parts)
 
     @classmethod
     def host(cls) -> "Platform":
-        """The platform of this machine."""
+        """The platform of this host."""
         machine = host_platform.machine()
         return cls("linux", _MACHINES.get(machine, machine), "v6" if machine == "armv6l" else "")
 
@@ -145,31 +145,31 @@ class Index:
             for entry in self.manifests
             if entry.media_type in (*MANIFESTS, *INDEXES, "")
             and entry.artifact_type in (*CONFIGS, "")  # go-containerregistry copies the type of the config there
-            and _SPEAKS not in entry.annotations
+            and _REFERENCE_TYPE not in entry.annotations
         ]
 
-    def choose(self, wanted: Platform) -> Descriptor:
-        """The best entry that runs on ``wanted``.
+    def choose(self, target: Platform) -> Descriptor:
+        """The best entry that runs on ``target``.
 
-        If ``wanted`` has no variant, an entry for every processor is preferred. An entry for this machine's own
-        processor is chosen only if there is no such entry. Raises InvalidManifest naming the platforms on offer.
+        If ``target`` has no variant, an entry that runs on every CPU is preferred. An entry for this host's own CPU
+        level is chosen only if there is no such entry. Raises InvalidManifest, which lists the available platforms.
         """
         entries = self.images
-        best = _best(entries, wanted)
-        if best is None and wanted == Platform("linux", "amd64") and Platform.host() == wanted:
-            best = _best(entries, replace(wanted, variant=machine_level()))
+        best = _best(entries, target)
+        if best is None and target == Platform("linux", "amd64") and Platform.host() == target:
+            best = _best(entries, replace(target, variant=machine_level()))
         if best is None:  # old tools write entries without a platform: only the image config has it
             best = next((entry for entry in entries if entry.platform is None), None)
         if best is not None:
             return best
         offered = ", ".join(sorted({str(m.platform) for m in entries if m.platform})) or "none"
-        raise InvalidManifest(f"the image has no variant for {wanted}; it offers {offered}")
+        raise InvalidManifest(f"the image has no variant for {target}; it offers {offered}")
 
 
-def _best(entries: Sequence[Descriptor], wanted: Platform) -> Descriptor | None:
-    """The entry with the best variant that runs on ``wanted``; the first one if several are equal."""
-    order = (*runs(wanted.architecture, wanted.variant), "")
-    fitting = [(order.index(e.platform.variant), e) for e in entries if e.platform and e.platform.fits(wanted)]
+def _best(entries: Sequence[Descriptor], target: Platform) -> Descriptor | None:
+    """The entry with the best variant that runs on ``target``; the first one if several are equal."""
+    order = (*runs(target.architecture, target.variant), "")
+    fitting = [(order.index(e.platform.variant), e) for e in entries if e.platform and e.platform.fits(target)]
     return min(fitting, key=lambda row: row[0])[1] if fitting else None
 
 
@@ -204,14 +204,14 @@ class ImageConfig:
     author: str = ""
     user: str = ""
     env: tuple[str, ...] = ()
-    """``NAME=value`` each."""
+    """``NAME=value`` entries."""
     entrypoint: tuple[str, ...] | None = None
     cmd: tuple[str, ...] | None = None
     working_dir: str = ""
     stop_signal: str = ""
     volumes: tuple[str, ...] = ()
     exposed_ports: tuple[str, ...] = ()
-    """``8080/tcp`` each."""
+    """Entries such as ``8080/tcp``."""
     labels: Mapping[str, str] = field(default_factory=dict, hash=False)
     shell: tuple[str, ...] | None = None
     healthcheck: Mapping[str, Any] | None = field(default=None, hash=False)
@@ -250,21 +250,24 @@ class ImageConfig:
             "User": self.user,
             "ExposedPorts": {port: {} for port in self.exposed_ports},
             "Env": list(self.env),
-            "Entrypoint": _listed(self.entrypoint),
-            "Cmd": _listed(self.cmd),
+            "Entrypoint": _to_list(self.entrypoint),
+            "Cmd": _to_list(self.cmd),
             "Volumes": {path: {} for path in self.volumes},
             "WorkingDir": self.working_dir,
             "Labels": dict(self.labels),
             "StopSignal": self.stop_signal,
-            "Shell": _listed(self.shell),
+            "Shell": _to_list(self.shell),
             "Healthcheck": dict(self.healthcheck) if self.healthcheck else None,
             "OnBuild": list(self.on_build),
         }
-        kept = {"Entrypoint", "Cmd"}  # an empty list is kept: unlike an absent one, it clears the base image's value
-        return {k: v for k, v in fields.items() if v or (k in kept and v is not None)}
+        keep_empty = {
+            "Entrypoint",
+            "Cmd",
+        }  # an empty list is kept: unlike an absent one, it clears the base image's value
+        return {k: v for k, v in fields.items() if v or (k in keep_empty and v is not None)}
 
 
-def _listed(value: Sequence[str] | None) -> list[str] | None:
+def _to_list(value: Sequence[str] | None) -> list[str] | None:
     return None if value is None else list(value)
 
 
@@ -329,11 +332,11 @@ def parse_descriptor(value: Any) -> Descriptor:
         raise InvalidManifest("a descriptor is not an object")
     size, media_type = value.get("size"), value.get("mediaType", "")
     if not isinstance(size, int) or isinstance(size, bool) or size < 0 or not isinstance(media_type, str):
-        raise InvalidManifest("a descriptor has no proper size or mediaType")
+        raise InvalidManifest("a descriptor has an invalid size or mediaType")
     try:
         digest = Digest(str(value.get("digest", "")))
     except InvalidDigest as err:
-        raise InvalidManifest(f"a descriptor's digest is wrong: {err}") from err
+        raise InvalidManifest(f"a descriptor's digest is invalid: {err}") from err
     return Descriptor(
         media_type,
         digest,
@@ -361,7 +364,7 @@ def parse_config(data: bytes) -> ImageConfig:
     try:
         diff_ids = tuple(Digest(str(d)) for d in list_in(rootfs, "diff_ids"))
     except InvalidDigest as err:
-        raise InvalidManifest(f"the image config's rootfs.diff_ids is wrong: {err}") from err
+        raise InvalidManifest(f"the image config's rootfs.diff_ids is invalid: {err}") from err
     if len(diff_ids) > _LAYERS_MAX:
         raise InvalidManifest(f"the image has {len(diff_ids)} layers; at most {_LAYERS_MAX} can be mounted")
     return ImageConfig(
@@ -429,7 +432,7 @@ def _user(run: dict[str, Any]) -> str:
     user = str(run.get("User") or "")
     number = user.partition(":")[0]
     if number.isdecimal() and (len(number) > len(str(_UID_MAX)) or int(number) > _UID_MAX):
-        raise InvalidManifest(f'the image config\'s User "{user[:40]}" is no number of a user')
+        raise InvalidManifest(f'the image config\'s User "{user[:40]}" is not a valid user ID')
     return user
 
 

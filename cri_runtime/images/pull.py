@@ -1,6 +1,6 @@
 """Pull images: resolve the name, choose the platform, download missing blobs, unpack the layers, add the image.
 
-A blob that several images share is downloaded once, also by concurrent pulls: the second one waits for the first. Every
+A blob that several images share is downloaded once, even by concurrent pulls: the second waits for the first. Every
 byte is hashed as it arrives, and the store never refers to unverified content.
 """
 
@@ -45,13 +45,13 @@ from cri_runtime.images.remote import ATTEMPTS, Remote, Retries, Session, read_b
 from cri_runtime.images.store import Hold, ImageStore
 from cri_runtime.images.transfer import Progress, Report, silent
 
-_Done = TypeVar("_Done")
+_Result = TypeVar("_Done")
 _ACCEPT = ", ".join((*INDEXES, *MANIFESTS))
 _PARALLEL = 3
 OUTAGE_S = 60.0
 """How long a pull waits for a registry that stops responding. Docker waits for 50 seconds."""
 
-_ANSWERS_TO_HEAD = (200, 400, 404, 405, 406, 415, 501)
+_HEAD_STATUSES = (200, 400, 404, 405, 406, 415, 501)
 """Accepted status codes of a HEAD request for a manifest. After all but 200 a GET follows, whose error has a reason."""
 _ENTRIES_MAX = 20
 _REFERRER_DEPTH_MAX = 5
@@ -92,10 +92,10 @@ class Puller:
         Args:
             all_platforms: also download the other images of an index, without unpacking them, so that a push can send
                 the whole index.
-            referrers: also download the image's referrers, and the referrers of these.
+            referrers: also download the image's referrers, recursively.
 
         Raises InvalidReference, NotInRegistry, RegistryDenied, RegistryUnavailable, ContentMismatch, InvalidManifest,
-        UnsafeLayer, NotAnImage, OSError, and leaves the store's names unchanged then.
+        UnsafeLayer, NotAnImage, OSError. After an error, the store's names are unchanged.
         """
         reference = normalize(name)
 
@@ -111,10 +111,10 @@ class Puller:
     async def pull_base(
         self, name: str, platform: Platform | None = None, auth: Auth | None = None, report: Report = silent
     ) -> Image:
-        """As :meth:`pull`, for the base image of a build.
+        """Like :meth:`pull`, for the base image of a build.
 
         An index's image for another platform is named only by its own digest. The tag and the digest of the index
-        keep meaning the image that runs on this host.
+        still refer to the image that runs on this host.
         """
         reference, host = normalize(name), Platform.host()
 
@@ -124,8 +124,10 @@ class Puller:
                 raise NotAnImage(reference.familiar, resolved.document.artifact_type)
             if resolved.target == resolved.manifest or (platform or host).fits(host):
                 return await self._pull(reference, resolved, hold, report, False, False)
-            own = _Resolved(remote, resolved.manifest, resolved.manifest, resolved.document)
-            return await self._pull(reference.by_digest(own.manifest.digest), own, hold, report, False, False)
+            platform_image = _Resolved(remote, resolved.manifest, resolved.manifest, resolved.document)
+            return await self._pull(
+                reference.by_digest(platform_image.manifest.digest), platform_image, hold, report, False, False
+            )
 
         async with self._store.holding() as hold:
             return await self._first(reference, auth, pull_from, report)
@@ -139,7 +141,7 @@ class Puller:
         all_platforms: bool = False,
         referrers: bool = False,
     ) -> Image | Artifact:
-        """As :meth:`pull`, but also accept artifacts."""
+        """Like :meth:`pull`, but also accept artifacts."""
         reference = normalize(name)
 
         async def fetch_from(remote: Remote) -> Image | Artifact:
@@ -180,7 +182,7 @@ class Puller:
         return image
 
     async def check_login(self, registry: str, auth: Auth) -> None:
-        """Return if a registry, a host as in image names, accepts a login. Raises RegistryDenied if it does not."""
+        """Verify credentials with a registry, spelled as in image names. Raises RegistryDenied if they are invalid."""
         await check_login(self._session, self._registries, registry, auth)
 
     async def referrers(self, name: str, artifact_type: str = "", auth: Auth | None = None) -> list[Descriptor]:
@@ -218,7 +220,7 @@ class Puller:
         return await self._first(normalize(name), auth, Remote.tags, silent)
 
     async def _fetch_referrers(self, resolved: _Resolved, hold: Hold, report: Report) -> None:
-        """Download the referrers of the image and of its index, and the referrers of these, level by level."""
+        """Download the referrers of the image and of its index, recursively and level by level."""
         content = await asyncio.to_thread(content_of, self._store.blobs, resolved.target)
         subjects = {resolved.manifest.digest, *(document.digest for document in content.documents)}
         seen: set[Digest] = set()
@@ -237,8 +239,8 @@ class Puller:
             subjects = set(new)
 
     async def _first(
-        self, reference: Reference, auth: Auth | None, work: Callable[[Remote], Awaitable[_Done]], report: Report
-    ) -> _Done:
+        self, reference: Reference, auth: Auth | None, work: Callable[[Remote], Awaitable[_Result]], report: Report
+    ) -> _Result:
         """Run ``work`` with each mirror, then with the registry itself, until it succeeds with one of them."""
         import aiohttp
 
@@ -248,10 +250,10 @@ class Puller:
             if not (endpoint.resolves or reference.digest):
                 continue
 
-            def tell(text: str) -> None:
+            def report_wait(text: str) -> None:
                 report(Progress("", "waiting", text=text))
 
-            remote = Remote(self._session, endpoint, reference.path, tell, OUTAGE_S)
+            remote = Remote(self._session, endpoint, reference.path, report_wait, OUTAGE_S)
             try:
                 return await work(remote)
             except (RegistryError, ContentMismatch) as err:
@@ -260,28 +262,28 @@ class Puller:
                 if not endpoint.is_mirror:
                     raise
                 failures.append(err)
-            except (TimeoutError, aiohttp.ClientError) as err:  # while the body of an answer was read
-                cause = f"registry {remote.host} breaks off ({err or type(err).__name__})"
+            except (TimeoutError, aiohttp.ClientError) as err:  # while reading a response body
+                cause = f"registry {remote.host} interrupted the response ({err or type(err).__name__})"
                 failures.append(RegistryUnavailable(remote.host, f"{reference.familiar}: {cause}"))
-        raise _worst(failures)
+        raise _select_error(failures)
 
     async def _resolve_at(self, remote: Remote, reference: Reference, platform: Platform, hold: Hold) -> _Resolved:
-        known = await self._unchanged(remote, reference, hold)
+        known = await self._unchanged_digest(remote, reference, hold)
         expected = reference.digest or known
         await hold([expected] if expected else [])
-        # The registry is asked even for a digest that is in the store: it decides who may have the image.
+        # Query the registry even for a digest that is in the store, because it controls access to the image.
         target, data = await self._manifest(remote, reference.selector, reference.familiar, expected, bool(known))
         manifest = target
         for _ in range(3):  # an index may contain an index; deeper nesting is not legitimate
             document = parse_document(data, manifest.media_type)
             if isinstance(document, Manifest):
                 return _Resolved(remote, target, manifest, document)
-            manifest = await self._chosen(remote, reference, document, platform, hold)
+            manifest = await self._select_entry(remote, reference, document, platform, hold)
             await hold([manifest.digest])
             manifest, data = await self._manifest(remote, manifest.digest, reference.familiar, manifest.digest)
-        raise InvalidManifest(f"{reference.familiar}: its indexes are nested too deep")
+        raise InvalidManifest(f"{reference.familiar}: its indexes are nested too deeply")
 
-    async def _unchanged(self, remote: Remote, reference: Reference, hold: Hold) -> Digest | None:
+    async def _unchanged_digest(self, remote: Remote, reference: Reference, hold: Hold) -> Digest | None:
         """The digest that the name has in the store, if it has the same one in the registry; else None.
 
         Uses HEAD, because Docker Hub limits pulls per hour and counts each GET of a manifest as one.
@@ -292,21 +294,21 @@ class Puller:
         await hold([known.digest])
         url, headers = remote.url(f"manifests/{reference.selector}"), {"Accept": _ACCEPT}
         async with remote.request(
-            "HEAD", url, reference.familiar, headers=headers, accept_status=_ANSWERS_TO_HEAD
+            "HEAD", url, reference.familiar, headers=headers, accept_status=_HEAD_STATUSES
         ) as response:
             same = response.status == 200 and response.headers.get("Docker-Content-Digest") == known.digest
         return known.digest if same and known.digest in self._store.blobs else None
 
-    async def _chosen(
+    async def _select_entry(
         self, remote: Remote, reference: Reference, index: Index, platform: Platform, hold: Hold
     ) -> Descriptor:
         """The entry of an index for a platform. For entries without a platform, read it from their image configs."""
         chosen = index.choose(platform)
-        unsaid = [entry for entry in index.images if entry.platform is None]
+        without_platform = [entry for entry in index.images if entry.platform is None]
         if chosen.platform is not None or len(index.images) == 1:
             return chosen
         offered = []
-        for entry in unsaid[:_ENTRIES_MAX]:
+        for entry in without_platform[:_ENTRIES_MAX]:
             await hold([entry.digest])
             _, data = await self._manifest(remote, entry.digest, reference.familiar, entry.digest)
             document = parse_document(data, entry.media_type)
@@ -338,7 +340,7 @@ class Puller:
         return Descriptor(media_type, digest, len(data)), data
 
     async def _fetch_content(self, resolved: _Resolved, report: Report) -> None:
-        """Download config and layers. Unpack each layer once it has arrived and the layer below has begun to unpack."""
+        """Download the config and layers. Unpack each layer once it has arrived and its parent has begun to unpack."""
         slots = asyncio.Semaphore(_PARALLEL)
         document = resolved.document
         await self.blob(resolved.remote, document.config, silent)
@@ -377,28 +379,30 @@ class Puller:
             slots = asyncio.Semaphore(_PARALLEL)
             await gather([self._fetch_one(remote, descriptor, slots, report) for descriptor in missing])
 
-    async def _fetch_one(self, remote: Remote, wanted: Descriptor, slots: asyncio.Semaphore, report: Report) -> None:
+    async def _fetch_one(
+        self, remote: Remote, descriptor: Descriptor, slots: asyncio.Semaphore, report: Report
+    ) -> None:
         async with slots:
-            if wanted.media_type in (*INDEXES, *MANIFESTS):
-                await self._manifest(remote, wanted.digest, wanted.digest, wanted.digest)
+            if descriptor.media_type in (*INDEXES, *MANIFESTS):
+                await self._manifest(remote, descriptor.digest, descriptor.digest, descriptor.digest)
             else:
-                await self.blob(remote, wanted, report)
+                await self.blob(remote, descriptor, report)
 
-    async def blob(self, remote: Remote, wanted: Descriptor, report: Report) -> None:
+    async def blob(self, remote: Remote, descriptor: Descriptor, report: Report) -> None:
         """Download a blob unless the store has it. Raises as :meth:`pull`."""
-        async with self._locks(wanted.digest):
-            if wanted.digest in self._store.blobs:
-                report(Progress(wanted.digest, "exists", wanted.size, wanted.size))
+        async with self._locks(descriptor.digest):
+            if descriptor.digest in self._store.blobs:
+                report(Progress(descriptor.digest, "exists", descriptor.size, descriptor.size))
                 return
             try:
-                await download(self._store.blobs, remote, remote.url(f"blobs/{wanted.digest}"), wanted, report)
+                await download(self._store.blobs, remote, remote.url(f"blobs/{descriptor.digest}"), descriptor, report)
             except NotInRegistry:
-                if not wanted.urls:
+                if not descriptor.urls:
                     raise
-                await self._download_elsewhere(wanted, report)
-            report(Progress(wanted.digest, "done", wanted.size, wanted.size))
+                await self._download_foreign(descriptor, report)
+            report(Progress(descriptor.digest, "done", descriptor.size, descriptor.size))
 
-    async def _download_elsewhere(self, blob: Descriptor, report: Report) -> None:
+    async def _download_foreign(self, blob: Descriptor, report: Report) -> None:
         """Download a blob that the registry does not have from the URLs in its descriptor."""
         for number, url in enumerate(blob.urls):
             server = Remote(self._session, self._registries.upstream(url), "", outage_s=OUTAGE_S)
@@ -435,7 +439,7 @@ def _names(reference: Reference, target: Descriptor) -> dict[str, Descriptor]:
     return names
 
 
-def _worst(failures: Sequence[ImageError]) -> ImageError:
+def _select_error(failures: Sequence[ImageError]) -> ImageError:
     """The error to raise when all endpoints failed: normally that of the registry itself, which was tried last.
 
     If the registry does not respond but a mirror reported that the image does not exist, raise the mirror's error:
@@ -446,19 +450,19 @@ def _worst(failures: Sequence[ImageError]) -> ImageError:
 
 
 async def check_login(session: Session, registries: Registries, registry: str, auth: Auth) -> None:
-    """Return if ``registry``, a host as in image names, accepts the login.
+    """Verify credentials with ``registry``, which is spelled as in image names.
 
-    Raises RegistryDenied if it does not, and RegistryUnavailable, RegistryError, RegistriesFileError.
+    Raises RegistryDenied if they are invalid, and RegistryUnavailable, RegistryError, RegistriesFileError.
     """
     endpoint = replace(registries.endpoints(registry, auth)[-1], auth=auth)
     remote = Remote(session, endpoint, "")
     try:
         async with remote.request("GET", remote.url("") + "/", "login", accept_status=(200, 404)) as response:
-            is_asked = "Authorization" in response.request_info.headers
-        if not is_asked and auth.username:  # anonymous access worked, so the login is still unchecked: send it too
+            was_challenged = "Authorization" in response.request_info.headers
+        if not was_challenged and auth.username:  # anonymous access worked, so the credentials are unchecked
             headers = {"Authorization": basic(auth)}
             async with remote.request("GET", remote.url("") + "/", "login", headers=headers, accept_status=(200, 404)):
                 pass
     except RegistryDenied as err:
-        who = f"user {auth.username}" if auth.username else "this token"
-        raise RegistryDenied(remote.host, f"{registry} does not know {who} with this password: {err}") from err
+        user = f"user {auth.username}" if auth.username else "this token"
+        raise RegistryDenied(remote.host, f"{registry} rejected the credentials of {user}: {err}") from err

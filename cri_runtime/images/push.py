@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
 _CHUNK_BYTES = 1 << 20
 _PATCH_BYTES = 4 << 20
-"""The largest piece that some registries accept, GitHub's for instance."""
+"""The largest chunk that some registries accept, for example GitHub's."""
 _PATCH_BYTES_MAX = 256 << 20
 _PARALLEL = 3
 _ATTEMPTS = 4
@@ -50,7 +50,7 @@ class Pusher:
         """Push an image or artifact under ``target``, or under its own name. Return its digest in the registry.
 
         If the name refers to an index and the store has all of it, push the index with every image and artifact in it.
-        ``referrers``: also push the referrers, and the referrers of these.
+        ``referrers``: also push the referrers, recursively.
 
         Raises as :meth:`ImageStore.get`, InvalidReference, RegistryDenied, RegistryUnavailable, RegistryError.
         """
@@ -63,7 +63,7 @@ class Pusher:
         )
         content = await asyncio.to_thread(self._content, source, image.manifest)
         top = content.documents[-1]
-        if await self._is_there(remote, top, reference):
+        if await self._has_manifest(remote, top, reference):
             for blob in content.blobs:
                 report(Progress(blob.digest, "exists", blob.size, blob.size))
         else:
@@ -76,7 +76,7 @@ class Pusher:
         return top.digest
 
     async def _send_referrers(self, remote: Remote, content: Content, reference: Reference, report: Report) -> None:
-        """Send the referrers of the documents, and the referrers of these. Each is sent after its subject."""
+        """Send the referrers of the documents, recursively. Each is sent after its subject."""
         subjects = [document.digest for document in content.documents]
         seen = set(subjects)
         for subject in subjects:
@@ -87,41 +87,40 @@ class Pusher:
                 subjects.append(referrer.digest)
                 below = await asyncio.to_thread(content_of, self._store.blobs, referrer)
                 by_digest = reference.by_digest(referrer.digest)
-                if not await self._is_there(remote, referrer, by_digest):
+                if not await self._has_manifest(remote, referrer, by_digest):
                     await self._send(remote, below, by_digest, report)
 
     @staticmethod
-    async def _is_there(remote: Remote, top: Descriptor, reference: Reference) -> bool:
-        """Whether the registry has the document under this tag. Then it also has everything that it refers to."""
+    async def _has_manifest(remote: Remote, top: Descriptor, reference: Reference) -> bool:
+        """Whether the registry has the document under this tag. If so, it also has everything that it refers to."""
         url = remote.url(f"manifests/{reference.tag or top.digest}")
         headers = {"Accept": top.media_type}
         async with remote.request(
-            "HEAD", url, reference.familiar, actions=_PUSH, headers=headers, accept_status=_SEEN
+            "HEAD", url, reference.familiar, actions=_PUSH, headers=headers, accept_status=_HEAD_STATUSES
         ) as response:
             return response.status == 200 and response.headers.get("Docker-Content-Digest", "") == top.digest
 
     async def _send(self, remote: Remote, content: Content, reference: Reference, report: Report) -> None:
-        """Send the blobs, then the documents. The top document is last, so the name changes only when all is there."""
+        """Send the blobs, then the documents. The top document is last, so the tag moves only after a full upload."""
         top = content.documents[-1]
         async with self._store.holding(content.digests):
             slots = asyncio.Semaphore(_PARALLEL)
             # Layers with URLs of their own may not be distributed by other registries.
-            own = [blob for blob in content.blobs if not blob.urls]
-            await gather([self._blob(remote, blob, reference, slots, report) for blob in own])
+            distributable = [blob for blob in content.blobs if not blob.urls]
+            await gather([self._blob(remote, blob, reference, slots, report) for blob in distributable])
             for document in content.documents[:-1]:
                 await self._manifest(remote, document, document.digest, reference)
             await self._manifest(remote, top, reference.tag or top.digest, reference)
 
     def _content(self, source: str, manifest: Descriptor) -> Content:
-        """The content to send: the name's target, perhaps an index, if the store has all of it; else the image
-        alone."""
+        """The content to send: the name's target, which may be an index, if it is complete; otherwise the image."""
         try:
             top = self._store.target(normalize(source))
         except InvalidReference:  # an id
             top = None
-        whole = content_of(self._store.blobs, top) if top else None
-        if whole is not None and not whole.missing:
-            return whole
+        content = content_of(self._store.blobs, top) if top else None
+        if content is not None and not content.missing:
+            return content
         return content_of(self._store.blobs, manifest)
 
     async def _blob(
@@ -140,12 +139,12 @@ class Pusher:
             if location is None:
                 report(Progress(blob.digest, "mounted", blob.size, blob.size))
                 return
-            await self._upload_again(remote, location, blob, report)
+            await self._upload_with_retries(remote, location, blob, report)
             report(Progress(blob.digest, "done", blob.size, blob.size))
 
     @staticmethod
     async def _exists(remote: Remote, blob: Descriptor) -> bool:
-        """Whether the repository has the blob. If the response is unclear, upload: a real error then has a reason."""
+        """Whether the repository has the blob. An unclear response counts as no: the upload reports any real error."""
         url = remote.url(f"blobs/{blob.digest}")
         async with remote.request(
             "HEAD", url, blob.digest, actions=_PUSH, accept_status=(200, 403, 404, 405)
@@ -155,7 +154,7 @@ class Pusher:
     async def _mount(self, remote: Remote, blob: Descriptor, reference: Reference) -> str | None:
         """Mount the blob from another repository of the registry, or begin an upload.
 
-        Returns None if the blob was mounted, else the upload's location. Mounting works only if this login may read the
+        Returns None if the blob was mounted, otherwise the upload's location. Mounting requires read access to the
         other repository. If the registry refuses for any reason, the blob is uploaded.
         """
         source = self._repository_with(blob.digest, reference)
@@ -173,7 +172,7 @@ class Pusher:
     def _repository_with(self, blob: Digest, reference: Reference) -> str | None:
         """Another repository of the same registry that has the blob, because an image was pulled from or pushed to it.
 
-        Choose the one with the most similar path: this login can most likely read it.
+        Choose the one with the most similar path, which these credentials are most likely to have access to.
         """
         repositories = {
             name.path
@@ -188,10 +187,10 @@ class Pusher:
     def _location(remote: Remote, response: "aiohttp.ClientResponse", default: str = "") -> str:
         location = response.headers.get("Location", default)
         if not location:
-            raise RegistryError(remote.host, f"registry {remote.host} does not say where to upload")
+            raise RegistryError(remote.host, f"registry {remote.host} did not return an upload location")
         return remote.absolute(location, str(response.url))
 
-    async def _upload_again(self, remote: Remote, location: str, blob: Descriptor, report: Report) -> None:
+    async def _upload_with_retries(self, remote: Remote, location: str, blob: Descriptor, report: Report) -> None:
         """Upload a blob. After a lost connection start a new upload: the old one would append the second try."""
         for attempt in range(_ATTEMPTS - 1):
             try:
@@ -203,17 +202,17 @@ class Pusher:
 
     async def _begin(self, remote: Remote, blob: Descriptor) -> str:
         """Begin an upload, and return its location."""
-        return (await self._begin_pieces(remote, blob))[0]
+        return (await self._begin_chunked(remote, blob))[0]
 
-    async def _begin_pieces(self, remote: Remote, blob: Descriptor) -> tuple[str, int]:
-        """Begin an upload. Return its location, and the minimum size of its pieces, which the last may be below."""
+    async def _begin_chunked(self, remote: Remote, blob: Descriptor) -> tuple[str, int]:
+        """Begin an upload. Return its location, and the minimum size of all chunks except the last."""
         url = remote.url("blobs/uploads/")
         async with remote.request("POST", url, blob.digest, actions=_PUSH, accept_status=(202,)) as response:
-            least = response.headers.get("OCI-Chunk-Min-Length", "")
-            return self._location(remote, response), int(least) if least.isdecimal() else 0
+            min_length = response.headers.get("OCI-Chunk-Min-Length", "")
+            return self._location(remote, response), int(min_length) if min_length.isdecimal() else 0
 
     async def _upload(self, remote: Remote, location: str, blob: Descriptor, report: Report) -> None:
-        """Upload a blob in one request, or in pieces if the registry or a proxy before it refuses that."""
+        """Upload a blob in one request, or in chunks if the registry or a proxy in front of it refuses that."""
         headers = {**_OCTETS, "Content-Length": str(blob.size)}
         async with remote.request(
             "PUT",
@@ -227,31 +226,31 @@ class Pusher:
         ) as response:
             if response.status in _ACCEPTED:
                 return
-        await self._upload_in_pieces(remote, blob, report)
+        await self._upload_chunked(remote, blob, report)
 
-    async def _upload_in_pieces(self, remote: Remote, blob: Descriptor, report: Report) -> None:
-        location, least = await self._begin_pieces(remote, blob)
-        size = max(_PATCH_BYTES, min(least, _PATCH_BYTES_MAX))
+    async def _upload_chunked(self, remote: Remote, blob: Descriptor, report: Report) -> None:
+        location, min_length = await self._begin_chunked(remote, blob)
+        size = max(_PATCH_BYTES, min(min_length, _PATCH_BYTES_MAX))
         for start in range(0, blob.size, size):
-            piece = await asyncio.to_thread(self._piece, blob, start, size)
-            headers = {**_OCTETS, "Content-Range": f"{start}-{start + len(piece) - 1}"}
+            chunk = await asyncio.to_thread(self._read_chunk, blob, start, size)
+            headers = {**_OCTETS, "Content-Range": f"{start}-{start + len(chunk) - 1}"}
             async with remote.request(
                 "PATCH",
                 location,
                 blob.digest,
                 actions=_PUSH,
                 headers=headers,
-                data=piece,
+                data=chunk,
                 accept_status=(202, 204),
                 attempts=1,
             ) as response:
                 location = self._location(remote, response, location)
-            report(Progress(blob.digest, "pushing", start + len(piece), blob.size))
+            report(Progress(blob.digest, "pushing", start + len(chunk), blob.size))
         url = _with_digest(location, blob.digest)
         async with remote.request("PUT", url, blob.digest, actions=_PUSH, accept_status=_ACCEPTED):
             pass
 
-    def _piece(self, blob: Descriptor, start: int, size: int) -> bytes:
+    def _read_chunk(self, blob: Descriptor, start: int, size: int) -> bytes:
         with self._store.blobs.open(blob.digest) as file:
             file.seek(start)
             return file.read(size)
@@ -287,8 +286,8 @@ _PUSH = "pull,push"
 _ACCEPTED = (200, 201, 202, 204)
 """Status codes for success. The specification says 201, but registries differ."""
 _TOO_LARGE = (400, 404, 405, 411, 413, 415, 416, 501)
-"""Status codes of registries that refuse a blob in one request. If the cause is another one, the pieces fail too."""
-_SEEN = (200, 400, 404, 405, 406)
+"""Status codes of registries that refuse a monolithic upload. For any other cause, the chunked upload fails too."""
+_HEAD_STATUSES = (200, 400, 404, 405, 406)
 """Accepted status codes of a HEAD request for a manifest. All but 200 mean that it is absent or has another type."""
 
 

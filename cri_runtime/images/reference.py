@@ -47,7 +47,7 @@ class Reference:
 
     @property
     def familiar(self) -> str:
-        """The short form people type: without ``docker.io/`` and ``library/``."""
+        """The short form that users type: without ``docker.io/`` and ``library/``."""
         return str(self).removeprefix(f"{DEFAULT_DOMAIN}/").removeprefix(_OFFICIAL)
 
     @property
@@ -65,7 +65,7 @@ class Reference:
 
 
 def parse(text: str) -> Reference:
-    """Parse and normalise ``text``; no tag is added. Raises InvalidReference saying which part is wrong."""
+    """Parse and normalize ``text`` without adding a tag. Raises InvalidReference, which names the invalid part."""
     rest, at, digest_text = text.partition("@")
     digest = _digest(text, digest_text) if at else None
     rest, tag = _split_tag(text, rest)
@@ -75,9 +75,9 @@ def parse(text: str) -> Reference:
     if not _DOMAIN.match(domain):
         raise InvalidReference(f'invalid image name "{text}": "{domain}" is not a registry host')
     if not _PATH.match(path):
-        raise InvalidReference(f'invalid image name "{text}": {_path_fault(path)}')
+        raise InvalidReference(f'invalid image name "{text}": {_path_error(path)}')
     if len(domain) + 1 + len(path) > _NAME_LENGTH_MAX:
-        raise InvalidReference(f'invalid image name "{text}": a repository has at most {_NAME_LENGTH_MAX} characters')
+        raise InvalidReference(f'invalid image name "{text}": the repository exceeds {_NAME_LENGTH_MAX} characters')
     return Reference(domain, path, tag, digest)
 
 
@@ -100,7 +100,7 @@ def _split_tag(text: str, rest: str) -> tuple[str, str | None]:
     tag = rest[colon + 1 :]
     if not _TAG.match(tag):
         raise InvalidReference(
-            f'invalid image name "{text}": the tag "{tag}" is not 1 to 128 letters, digits, "_", "." and "-"'
+            f'invalid image name "{text}": the tag "{tag}" must be 1 to 128 letters, digits, "_", "." and "-"'
         )
     return rest[:colon], tag
 
@@ -117,9 +117,9 @@ def _split_domain(rest: str) -> tuple[str, str]:
     return domain, path
 
 
-def _path_fault(path: str) -> str:
+def _path_error(path: str) -> str:
     if not path.removeprefix(_OFFICIAL):
         return "the repository is empty"
     if path != path.lower():
-        return "a repository is lower case"
-    return 'a repository is lower-case letters and digits, joined by ".", "_", "__", "-" and "/"'
+        return "the repository must be lowercase"
+    return 'the repository must be lowercase letters and digits, joined by ".", "_", "__", "-" and "/"'

@@ -40,7 +40,7 @@ async def list_referrers(remote: Remote, subject: Digest, artifact_type: str = "
             referrers += _entries(await read_bounded(response, MANIFEST_BYTES_MAX))
             links = response.links
             url = remote.absolute(str(links["next"]["url"])) if "next" in links else None
-    return [each for each in referrers if not artifact_type or each.artifact_type == artifact_type]
+    return [referrer for referrer in referrers if not artifact_type or referrer.artifact_type == artifact_type]
 
 
 async def _by_tag(remote: Remote, subject: Digest) -> list[Descriptor]:
@@ -57,14 +57,14 @@ async def _by_tag(remote: Remote, subject: Digest) -> list[Descriptor]:
 def _entries(data: bytes) -> list[Descriptor]:
     document = parse_document(data, OCI_INDEX)
     if not isinstance(document, Index):
-        raise InvalidManifest("the registry's list of referrers is no index")
+        raise InvalidManifest("the registry's list of referrers is not an index")
     return [*document.manifests]
 
 
 async def note_referrer(remote: Remote, subject: Digest, referrer: Descriptor, actions: str) -> None:
     """Add a pushed referrer to the index of the referrers tag schema. Raises RegistryError."""
-    known = [each for each in await _by_tag(remote, subject) if each.digest != referrer.digest]
-    entries = [each.to_json() for each in [*known, referrer]]
+    known = [entry for entry in await _by_tag(remote, subject) if entry.digest != referrer.digest]
+    entries = [entry.to_json() for entry in [*known, referrer]]
     data = dump({"schemaVersion": 2, "mediaType": OCI_INDEX, "manifests": entries})
     if len(data) > MANIFEST_BYTES_MAX:
         raise RegistryError(remote.host, f"{subject} has more referrers than registry {remote.host} can list")

@@ -1,4 +1,4 @@
-"""A client for one repository of a registry: requests with login and retries, and errors that suggest a remedy.
+"""A client for one repository of a registry: authenticated requests with retries, and errors that suggest a remedy.
 
 Source: OCI distribution-spec 1.1 (requests and the error body).
 """
@@ -32,7 +32,7 @@ _PAGES_MAX = 1000
 _BACKOFF_S = 0.25
 _BACKOFF_S_MAX = 8.0
 _WAIT_S_MAX = 30.0
-"""The longest wait that a registry may ask for. If it asks for more, the request fails at once and says so."""
+"""The longest retry delay that a registry may request. For a longer one, the request fails immediately."""
 _REPORTED_WAIT_S_MIN = 1.0
 _PROBE_TIMEOUT_S = 10.0
 _ERROR_BODY_BYTES_MAX = 8 << 10
@@ -60,7 +60,7 @@ class Retries:
 
 
 class Remote:
-    """One repository at one endpoint. ``tell`` is called with a sentence when a request must wait.
+    """One repository at one endpoint. ``on_wait`` is called with a message when a request must wait.
 
     Requests are retried for ``outage_s`` seconds if the endpoint stops responding after a successful request, or
     responds with temporary errors after a download has begun. An endpoint that never worked fails without that wait.
@@ -71,13 +71,13 @@ class Remote:
         session: Session,
         endpoint: Endpoint,
         repository: str,
-        tell: Callable[[str], None] | None = None,
+        on_wait: Callable[[str], None] | None = None,
         outage_s: float = 0.0,
     ) -> None:
         self._session = session
         self.endpoint = endpoint
         self.repository = repository
-        self._tell = tell
+        self._on_wait = on_wait
         self.outage_s = outage_s
         self._has_responded = False
         self.is_downloading = False
@@ -90,18 +90,18 @@ class Remote:
 
     def url(self, path: str) -> str:
         """The URL of ``path`` below the repository. For a mirror, ``ns`` names the registry: it may mirror several."""
-        whose = f"?ns={quote(self.endpoint.registry)}" if self.endpoint.is_mirror else ""
-        return self._reached("/".join(filter(None, (self.endpoint.api, self.repository, path)))) + whose
+        query = f"?ns={quote(self.endpoint.registry)}" if self.endpoint.is_mirror else ""
+        return self._with_scheme("/".join(filter(None, (self.endpoint.api, self.repository, path)))) + query
 
     def absolute(self, location: str, base: str = "") -> str:
         """The absolute URL of a Location header, which may be relative to the requested URL ``base``.
 
-        If a proxy terminates TLS, the registry may write its own URLs with ``http``. Change these to ``https``.
+        If a proxy terminates TLS, the registry may report its own URLs with ``http``. Change these to ``https``.
         """
-        url = absolute(base or self._reached(self.endpoint.url) + "/", location)
-        own, parts = urlsplit(self._reached(self.endpoint.url)), urlsplit(url)
-        if own.scheme == "https" and parts.scheme == "http" and parts.hostname == own.hostname:
-            return url.replace(f"http://{parts.netloc}", f"https://{own.netloc}", 1)
+        url = absolute(base or self._with_scheme(self.endpoint.url) + "/", location)
+        endpoint, parts = urlsplit(self._with_scheme(self.endpoint.url)), urlsplit(url)
+        if endpoint.scheme == "https" and parts.scheme == "http" and parts.hostname == endpoint.hostname:
+            return url.replace(f"http://{parts.netloc}", f"https://{endpoint.netloc}", 1)
         return url
 
     @asynccontextmanager
@@ -121,23 +121,23 @@ class Remote:
         """Send a request and yield the response, whose status is in ``accept_status``. Its body is still unread.
 
         Args:
-            what: the requested thing, for error messages.
+            what: the requested resource, for error messages.
             actions: what the token must permit in this repository.
             sources: other repositories that the token must permit to read.
             data: the body, or a function that creates it for each attempt.
 
         Retries temporary failures (lost connections, 429, 5xx) of the registry and its token service, and waits as long
-        as they ask, within limits. Raises NotInRegistry, RegistryDenied, RegistryUnavailable, RegistryError.
+        as they request, within limits. Raises NotInRegistry, RegistryDenied, RegistryUnavailable, RegistryError.
         """
         import aiohttp
 
-        await self._find_scheme()
-        url, retries = self._reached(url), Retries(attempts)
+        await self._detect_scheme()
+        url, retries = self._with_scheme(url), Retries(attempts)
         while True:
             try:
-                response = await self._authorized(method, url, actions, sources, headers, data)
+                response = await self._send_authorized(method, url, actions, sources, headers, data)
             except aiohttp.TooManyRedirects as err:
-                raise RegistryError(self.host, f"{what}: registry {self.host} redirects without end") from err
+                raise RegistryError(self.host, f"{what}: too many redirects from registry {self.host}") from err
             except (TimeoutError, aiohttp.ClientError, OSError) as err:
                 is_outage = self._has_responded and self.outage_s > 0 and not isinstance(err, aiohttp.ClientSSLError)
                 wait_s = retries.next_wait_s(self.outage_s if is_outage else 0.0)
@@ -147,24 +147,26 @@ class Remote:
                 await self.wait(wait_s, "does not respond")
                 continue
             except RegistryUnavailable as err:  # from the token service
-                refused: RegistryError = err
+                error: RegistryError = err
             else:
                 async with response:
                     if response.status in accept_status:
                         self._has_responded = True
                         yield response
                         return
-                    refused = await self._refusal(response, what, retry_after_s(response.headers, time.time()))
-            await self._wait_or_raise(refused, retries)
+                    error = await self._error_from_response(
+                        response, what, retry_after_s(response.headers, time.time())
+                    )
+            await self._wait_or_raise(error, retries)
 
-    async def _wait_or_raise(self, refused: RegistryError, retries: Retries) -> None:
-        """Wait for the next attempt after an error response, or raise ``refused`` if there is to be none."""
-        if not isinstance(refused, RegistryUnavailable) or refused.retry_after_s > _WAIT_S_MAX:
-            raise refused
+    async def _wait_or_raise(self, error: RegistryError, retries: Retries) -> None:
+        """Wait for the next attempt after an error response, or raise ``error`` if no attempt remains."""
+        if not isinstance(error, RegistryUnavailable) or error.retry_after_s > _WAIT_S_MAX:
+            raise error
         wait_s = retries.next_wait_s(self.outage_s if self.is_downloading else 0.0)
         if wait_s is None:
-            raise refused
-        await self.wait(max(wait_s, refused.retry_after_s), "is busy")
+            raise error
+        await self.wait(max(wait_s, error.retry_after_s), "is busy")
 
     async def tags(self) -> list[str]:
         """The tags of the repository, from all pages of the list. Raises as :meth:`request`."""
@@ -177,7 +179,7 @@ class Remote:
                 tags += map(str, load_json(page)["tags"] or ())
             except (ValueError, LookupError, TypeError) as err:
                 raise RegistryError(
-                    self.host, f"{self.repository}: registry {self.host} sends no list of tags"
+                    self.host, f"{self.repository}: registry {self.host} did not return a list of tags"
                 ) from err
             if "next" not in links:
                 return tags
@@ -186,12 +188,12 @@ class Remote:
 
     async def wait(self, wait_s: float, reason: str) -> None:
         """Sleep before another attempt. A long wait is reported as "registry HOST ``reason``"."""
-        if self._tell is not None and wait_s >= _REPORTED_WAIT_S_MIN:
-            self._tell(f"registry {self.host} {reason}: trying again in {duration(wait_s)}")
+        if self._on_wait is not None and wait_s >= _REPORTED_WAIT_S_MIN:
+            self._on_wait(f"registry {self.host} {reason}: trying again in {duration(wait_s)}")
         await asyncio.sleep(wait_s)
 
-    async def _find_scheme(self) -> None:
-        """Find out once per host whether the registry supports TLS, if the settings do not say.
+    async def _detect_scheme(self) -> None:
+        """Detect once per host whether the registry supports TLS, unless the settings determine it.
 
         If no scheme works, return: the request itself then raises the error.
         """
@@ -204,7 +206,7 @@ class Remote:
             try:
                 async with asyncio.timeout(_PROBE_TIMEOUT_S):
                     async with await self._session.send("GET", url, tls=self.endpoint.tls_to, follow=False) as response:
-                        # Go's servers, nginx and others answer plain HTTP on a TLS port like this.
+                        # Go's servers, nginx and others respond like this to plain HTTP on a TLS port.
                         if scheme == "http" and response.status == 400 and b"HTTPS" in await _head(response):
                             continue
             except (TimeoutError, aiohttp.ClientError, OSError, ImageError):
@@ -212,8 +214,8 @@ class Remote:
             self._session.schemes[self.host] = scheme
             return
 
-    def _reached(self, url: str) -> str:
-        """Replace the scheme of an endpoint's URL by the one that :meth:`_find_scheme` found."""
+    def _with_scheme(self, url: str) -> str:
+        """Replace the scheme of an endpoint's URL with the one that :meth:`_detect_scheme` found."""
         scheme, rest = url.partition("://")[::2]
         known_scheme = self._session.schemes.get(self.host) if self.endpoint.schemes else None
         return (
@@ -229,33 +231,34 @@ class Remote:
         if isinstance(err, aiohttp.ClientProxyConnectionError):
             return RegistryUnavailable(
                 self.host,
-                f"{what}: the proxy {err.host}:{err.port}, which HTTPS_PROXY or HTTP_PROXY names for {self.host}, does "
-                f"not answer ({_cause(err.os_error).lower()}); what is reached without it belongs in NO_PROXY",
+                f"{what}: the proxy {err.host}:{err.port}, which HTTPS_PROXY or HTTP_PROXY sets for {self.host}, does "
+                f"not respond ({_cause(err.os_error).lower()}); add hosts that need no proxy to NO_PROXY",
             )
-        own = urlsplit(self.endpoint.url)
+        endpoint = urlsplit(self.endpoint.url)
         if isinstance(err, aiohttp.ClientConnectorError) and (
-            err.host != own.hostname or (own.port and err.port != own.port)
+            err.host != endpoint.hostname or (endpoint.port and err.port != endpoint.port)
         ):
-            return RegistryUnavailable(self.host, f"{what}: {_elsewhere(err, self.host)}")
+            return RegistryUnavailable(self.host, f"{what}: {_describe_secondary_error(err, self.host)}")
         if isinstance(err, aiohttp.ClientConnectorCertificateError):
             return RegistryUnavailable(
                 self.host,
-                f"{what}: the certificate of registry {self.host} is not trusted ({_certificate_fault(err)}); name its "
-                f"CA in the registries file, or put it into /etc/docker/certs.d/{self.endpoint.registry}/ca.crt",
+                f"{what}: the certificate of registry {self.host} is not trusted ({_certificate_error(err)}); set its "
+                f"CA in the registries file, or copy it to /etc/docker/certs.d/{self.endpoint.registry}/ca.crt",
             )
-        if isinstance(err, aiohttp.ClientConnectorSSLError):  # its number is no errno
+        if isinstance(err, aiohttp.ClientConnectorSSLError):  # its number is not an errno
             return RegistryUnavailable(
                 self.host,
-                f"{what}: TLS with registry {self.host} fails ({err.os_error.strerror}); if it has only plain HTTP, "
-                f"give it 'insecure = true' in the registries file",
+                f"{what}: TLS with registry {self.host} failed ({err.os_error.strerror}); if it supports only plain "
+                f"HTTP, set 'insecure = true' for it in the registries file",
             )
         if isinstance(err, aiohttp.ClientConnectorError):
             cause = _cause(err.os_error).lower()  # else: "Cannot connect to host … ssl:default [Connect …"
         return RegistryUnavailable(
-            self.host, f"{what}: registry {self.host} does not answer ({cause}); is it running, is the name right?"
+            self.host,
+            f"{what}: registry {self.host} does not respond ({cause}); check its name and that it is running",
         )
 
-    async def _authorized(
+    async def _send_authorized(
         self,
         method: str,
         url: str,
@@ -264,45 +267,45 @@ class Remote:
         headers: Mapping[str, str] | None,
         data: Any,
     ) -> aiohttp.ClientResponse:
-        """Send a request. On a 401 log in and send it again.
+        """Send a request. After a 401, authenticate and send it again.
 
         Ignore a 401 from another host, such as the storage to which the registry redirects.
         """
-        wanted = "|".join((actions, *sources, str(hash(self.endpoint.auth))))  # tokens differ by login
-        key = (self.endpoint.api, self.repository, wanted)
+        scope = "|".join((actions, *sources, str(hash(self.endpoint.auth))))  # tokens differ by user
+        key = (self.endpoint.api, self.repository, scope)
         response = await self._send(method, url, self._authorization(key), headers, data)
-        if response.status != 401 or not self._is_ours(str(response.url)):
+        if response.status != 401 or not self._is_same_origin(str(response.url)):
             return response
         challenges = parse_challenges(response.headers.getall("Www-Authenticate", []))
         response.close() if data is not None else response.release()
         self._session.keep_token(key, None)
-        answer = await authorization(self._session, self.endpoint, challenges, self.repository, actions, sources)
-        self._session.keep_token(key, answer)
-        return await self._send(method, url, answer, headers, data)
+        header = await authorization(self._session, self.endpoint, challenges, self.repository, actions, sources)
+        self._session.keep_token(key, header)
+        return await self._send(method, url, header, headers, data)
 
     async def _send(
         self, method: str, url: str, authorization: str | None, headers: Mapping[str, str] | None, data: Any
     ) -> aiohttp.ClientResponse:
         def headers_for(url: str) -> dict[str, str]:
-            """The headers for ``url``, without the login if a Location or redirect leads to another host."""
-            if not self._is_ours(url):
+            """The headers for ``url``, without the credentials if a Location or redirect leads to another host."""
+            if not self._is_same_origin(url):
                 return {name: value for name, value in (headers or {}).items() if name != "Authorization"}
             login = {"Authorization": authorization} if authorization else {}
             return {**self.endpoint.headers, **(headers or {}), **login}
 
         return await self._session.send(method, url, headers=headers_for, data=data, tls=self.endpoint.tls_to)
 
-    def _is_ours(self, url: str) -> bool:
-        """Whether a URL belongs to the endpoint, so that the login may be sent there: same host, port and scheme.
+    def _is_same_origin(self, url: str) -> bool:
+        """Whether a URL has the endpoint's host, port and scheme, so that credentials may be sent to it.
 
         A redirect from plain HTTP to HTTPS on the same host counts too.
         """
-        own, other = urlsplit(self._reached(self.endpoint.url)), urlsplit(url)
-        if own.hostname != other.hostname:
+        endpoint, other = urlsplit(self._with_scheme(self.endpoint.url)), urlsplit(url)
+        if endpoint.hostname != other.hostname:
             return False
-        if own.scheme == "http" and other.scheme == "https" and not own.port:
+        if endpoint.scheme == "http" and other.scheme == "https" and not endpoint.port:
             return not other.port or other.port == 443
-        return own.scheme == other.scheme and _port(own) == _port(other)
+        return endpoint.scheme == other.scheme and _port(endpoint) == _port(other)
 
     def _authorization(self, key: tuple[str, str, str]) -> str | None:
         auth = self.endpoint.auth
@@ -310,11 +313,13 @@ class Remote:
             return f"Bearer {auth.registry_token}"
         return self._session.token(key)
 
-    async def _refusal(self, response: aiohttp.ClientResponse, what: str, wait_s: float | None = None) -> RegistryError:
+    async def _error_from_response(
+        self, response: aiohttp.ClientResponse, what: str, wait_s: float | None = None
+    ) -> RegistryError:
         """Convert a response to the error to raise."""
-        place = "/".join(filter(None, (self.endpoint.registry, self.repository)))
+        location = "/".join(filter(None, (self.endpoint.registry, self.repository)))
         username = self.endpoint.auth.username or ("<token>" if self.endpoint.auth else "")
-        return refusal(response.status, await _head(response), what, self.host, place, username, wait_s)
+        return refusal(response.status, await _head(response), what, self.host, location, username, wait_s)
 
 
 def _port(parts: Any) -> int:
@@ -329,20 +334,20 @@ def _cause(err: OSError) -> str:
     return os.strerror(err.errno) if err.errno and err.errno > 0 else err.strerror or str(err)
 
 
-def _elsewhere(err: aiohttp.ClientConnectorError, registry: str) -> str:
-    """Say that another server than the registry cannot be reached: a token service, or the storage of its blobs."""
+def _describe_secondary_error(err: aiohttp.ClientConnectorError, registry: str) -> str:
+    """Describe a failure to reach a server other than the registry: its token service or its blob storage."""
     import aiohttp
 
-    place = f"{err.host}:{err.port}, where registry {registry} sends its clients,"
+    server = f"{err.host}:{err.port}, to which registry {registry} refers its clients,"
     if isinstance(err, aiohttp.ClientConnectorCertificateError):
-        fault = _certificate_fault(err)
-        return f"the certificate of {place} is not trusted ({fault}); name its CA in the registries file"
-    return f"{place} does not answer ({_cause(err.os_error).lower()})"
+        reason = _certificate_error(err)
+        return f"the certificate of {server} is not trusted ({reason}); set its CA in the registries file"
+    return f"{server} does not respond ({_cause(err.os_error).lower()})"
 
 
-def _certificate_fault(err: aiohttp.ClientConnectorCertificateError) -> str:
-    fault = err.certificate_error
-    return str(getattr(fault, "verify_message", "") or fault)
+def _certificate_error(err: aiohttp.ClientConnectorCertificateError) -> str:
+    error = err.certificate_error
+    return str(getattr(error, "verify_message", "") or error)
 
 
 def backoff_s(attempt: int) -> float:

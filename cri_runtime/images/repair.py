@@ -1,4 +1,4 @@
-"""Finds and repairs damage in an unpacked layer, such as the empty files that a power cut leaves of unsynced ones.
+"""Finds and repairs damage in an unpacked layer, such as unsynced files that are empty after a power failure.
 
 A repair replaces only the entries that differ, since running containers may have the layer mounted.
 """
@@ -25,14 +25,16 @@ def file_bytes(layer: Path) -> int | None:
 
 
 def repair(layer: Path, intact: Path) -> int:
-    """Move into ``layer`` the entries of its copy ``intact`` that are missing or differ. Returns their number. Blocks.
-    Raises OSError."""
+    """Replace the missing and differing entries of ``layer`` with those of its copy ``intact``.
+
+    Returns their number. Blocks. Raises OSError.
+    """
     with Held(os.open(layer, _READ)) as damaged, Held(os.open(intact, _READ)) as source:
         return _repair_directory(damaged, source)
 
 
 def _repair_directory(damaged: int, source: int) -> int:
-    """Recursive: the depth of a layer has a limit."""
+    """Repair one directory recursively. The recursion is safe because the depth of a layer is limited."""
     original, count = os.fstat(source), 0
     for name in os.listdir(source):
         expected, actual = os.lstat(name, dir_fd=source), None

@@ -18,7 +18,7 @@ from cri_runtime.images.errors import RegistryError
 from knarr.proxies import is_loopback, proxy_of
 
 if TYPE_CHECKING:
-    import aiohttp  # takes 9 MiB: imported only when something is transferred
+    import aiohttp  # takes 9 MiB, so it is imported only for a transfer
     from yarl import URL
 
 _CONNECT_TIMEOUT_S = 10.0
@@ -26,7 +26,7 @@ _STALL_TIMEOUT_S = 60.0
 _READ_BUFFER_BYTES = 1 << 18
 _REDIRECTS_MAX = 10
 _REDIRECTS = (301, 302, 303, 307, 308)
-_WRITTEN = "%!$&'()*+,;=:@/?[]~#"
+_SAFE_CHARACTERS = "%!$&'()*+,;=:@/?[]~#"
 """Characters that a URL may contain besides letters and digits. They are not quoted again."""
 
 
@@ -36,7 +36,7 @@ class Session:
     def __init__(self) -> None:
         self._tokens: dict[tuple[str, str, str], str] = {}
         self.schemes: dict[str, str] = {}
-        """The detected scheme by ``host[:port]``, for hosts whose settings leave it open."""
+        """The detected scheme by ``host[:port]``, for hosts whose settings do not determine it."""
 
     @cached_property
     def _direct(self) -> aiohttp.ClientSession:
@@ -59,7 +59,7 @@ class Session:
         await self.aclose()
 
     def http(self, host: str) -> aiohttp.ClientSession:
-        """The aiohttp session for a host. The environment's proxies do not apply to this machine."""
+        """The aiohttp session for a host. The environment's proxies do not apply to loopback."""
         return self._direct if is_loopback(host) else self._proxied
 
     async def send(
@@ -103,17 +103,17 @@ class Session:
             response.close() if data is not None else response.release()
             url = absolute(url, location)
             if not url.startswith(("http://", "https://")):
-                raise aiohttp.InvalidURL(url, "a redirect leads out of HTTP")
+                raise aiohttp.InvalidURL(url, "a redirect leads to a URL that is not HTTP")
             if response.status == 303 and method != "HEAD":  # See Other: the result is read by GET
                 method, data = "GET", None
         raise aiohttp.TooManyRedirects(response.request_info, (response,))
 
     def token(self, key: tuple[str, str, str]) -> str | None:
-        """The bearer token kept for ``key``; None if there is none."""
+        """The cached bearer token for ``key``; None if there is none."""
         return self._tokens.get(key)
 
     def keep_token(self, key: tuple[str, str, str], token: str | None) -> None:
-        """Keep a token; None removes it."""
+        """Cache a token; None removes it."""
         if token is None:
             self._tokens.pop(key, None)
         else:
@@ -133,7 +133,7 @@ def _client(**options: Any) -> aiohttp.ClientSession:
     return aiohttp.ClientSession(
         timeout=aiohttp.ClientTimeout(total=None, sock_connect=_CONNECT_TIMEOUT_S, sock_read=_STALL_TIMEOUT_S),
         headers={"User-Agent": "knarr", **AS_IT_IS},
-        # Some registries keep logins in cookies, and one caller must not use the login of another.
+        # Some registries store sessions in cookies, and one caller must not use the session of another.
         cookie_jar=aiohttp.DummyCookieJar(),
         requote_redirect_url=False,
         auto_decompress=False,
@@ -148,7 +148,7 @@ def _proxy(url: str) -> str | None:
         host = urlsplit(url).netloc
         kind = proxy.partition("://")[0]
         raise RegistryError(
-            host, f"{host}: the environment's proxy speaks {kind}; name an http:// one in HTTPS_PROXY and HTTP_PROXY"
+            host, f"{host}: {kind} proxies are not supported; set HTTPS_PROXY and HTTP_PROXY to an http:// proxy"
         )
     return proxy or None
 
@@ -159,7 +159,7 @@ def exactly(url: str) -> URL:
 
     if not urlsplit(url).netloc.isascii():
         return URL(url)  # encodes the international host name
-    return URL(quote(url.partition("#")[0], safe=_WRITTEN), encoded=True)
+    return URL(quote(url.partition("#")[0], safe=_SAFE_CHARACTERS), encoded=True)
 
 
 def absolute(base: str, location: str) -> str:

@@ -7,7 +7,7 @@ On disk below ``root``::
     snapshots/<key>.json    chain id, diff id, bytes and inodes; written when the directory is durable
     unpacking/<random>/     layers that are being unpacked; emptied at start
 
-A snapshot is synced and then appears by rename, so it is complete or absent, also after a power cut. Earlier releases
+A snapshot is synced and then renamed into place, so it is complete or absent even after a power failure. Older releases
 did not sync. Their snapshots are checked by the size of their files before the first use, and compared with their blobs
 by the next pull. A pull checks the sizes in other snapshots too, once per process. Damage is repaired from the blob.
 """
@@ -38,7 +38,7 @@ from knarr.stored import from_stored
 log = logging.getLogger(__name__)
 
 _KEY_HEX_DIGITS = 32
-_ASIDE_BYTES = 1 << 18
+_WORKER_BYTES_MIN = 1 << 18
 """Smaller blobs are unpacked in a thread, which takes less time than starting a process."""
 
 
@@ -59,11 +59,11 @@ class Snapshot:
 Begun = Callable[[], None]
 
 
-async def _there() -> None:
+async def _already_unpacked() -> None:
     """The default for ``below``: the layers below are already unpacked."""
 
 
-def _unasked() -> None:
+def _do_nothing() -> None:
     """The default for ``begun``: do nothing."""
 
 
@@ -124,7 +124,7 @@ class Snapshots:
                 return None
             digests = {name: Digest(body[name]) for name in ("chain_id", "diff_id")}
             return from_stored(Snapshot, {**body, **digests})
-        except (OSError, ValueError, KeyError, TypeError):  # absent, or torn by a power cut: unpack again
+        except (OSError, ValueError, KeyError, TypeError):  # missing, or torn by a power failure: unpack again
             return None
 
     async def ensure(
@@ -132,8 +132,8 @@ class Snapshots:
         layer: Digest,
         diff_id: Digest,
         chain: Sequence[Digest],
-        below: Below = _there,
-        begun: Begun = _unasked,
+        below: Below = _already_unpacked,
+        begun: Begun = _do_nothing,
         verify: bool = False,
     ) -> Snapshot:
         """Unpack blob ``layer`` as the top of ``chain`` (chain ids, lowest first), unless the snapshot is intact.
@@ -153,7 +153,7 @@ class Snapshots:
             snapshot = self.get(chain_id)
             if snapshot is None or not await self._is_intact(snapshot, verify):
                 self.fresh.add(chain_id)
-                if self.workers.open and self._blobs.size(layer) >= _ASIDE_BYTES:
+                if self.workers.open and self._blobs.size(layer) >= _WORKER_BYTES_MIN:
                     snapshot = await self._unpack_aside(layer, diff_id, chain, below, begun)
                 else:
                     begun()  # it occupies no process, so it cannot block the layers above
@@ -166,7 +166,7 @@ class Snapshots:
     async def _unpack_aside(
         self, layer: Digest, diff_id: Digest, chain: Sequence[Digest], below: Below, begun: Begun
     ) -> Snapshot:
-        """As :meth:`_unpack`, in a process. Try once more if the process is killed, perhaps for lack of memory."""
+        """Like :meth:`_unpack`, in a worker process. Retry once if it is killed, for example by the OOM killer."""
         async with self.workers.slots:  # held for the second try too: a layer that took it might wait for this one
             begun()
             try:
@@ -210,10 +210,9 @@ class Snapshots:
     def _install(
         self, scratch: Path, layer: Digest, diff_id: Digest, actual: Digest, chain_id: Digest, usage: Usage
     ) -> Snapshot:
-        """Move an unpacked layer to its final path, durably. Blocks. Raises ContentMismatch if its diff id is not the
-        expected one."""
+        """Move an unpacked layer to its final path, durably. Blocks. Raises ContentMismatch for a wrong diff ID."""
         if actual != diff_id:
-            raise ContentMismatch(f"layer {layer} unpacks to {actual}, the image config says {diff_id}")
+            raise ContentMismatch(f"layer {layer} unpacks to {actual}, but the image config specifies {diff_id}")
         snapshot = Snapshot(chain_id, diff_id, usage.size_bytes, usage.inodes, True, file_bytes(scratch))
         target = self.path(chain_id)
         sync_tree(scratch)
@@ -232,7 +231,7 @@ class Snapshots:
         return snapshot
 
     def all(self) -> Iterator[Snapshot]:
-        """Every complete snapshot, in no order."""
+        """Every complete snapshot, in arbitrary order."""
         for record in self._dir.glob("*.json"):
             snapshot = self._load(record.with_suffix(""))
             if snapshot is not None:
@@ -240,17 +239,17 @@ class Snapshots:
 
     def sweep(self, keep: set[Digest]) -> int:
         """Remove every snapshot whose chain id is neither in ``keep`` nor fresh; returns the bytes freed. Blocks."""
-        doomed = [s for s in self.all() if s.chain_id not in keep | self.fresh and not self._locks.held(s.chain_id)]
-        for snapshot in doomed:
+        unused = [s for s in self.all() if s.chain_id not in keep | self.fresh and not self._locks.held(s.chain_id)]
+        for snapshot in unused:
             self._known.pop(snapshot.chain_id, None)
             self._checked.discard(snapshot.chain_id)
             path = self.path(snapshot.chain_id)
-            gone = self._unpacking / secrets.token_hex(8)
-            path.rename(gone)
+            renamed = self._unpacking / secrets.token_hex(8)
+            path.rename(renamed)
             path.with_suffix(".json").unlink(missing_ok=True)
-            sync_directory(self._dir)  # so that a power cut cannot bring it back without its files
-            _remove_trees([gone])
-        return sum(s.size_bytes for s in doomed)
+            sync_directory(self._dir)  # so that a power failure cannot restore it without its files
+            _remove_trees([renamed])
+        return sum(s.size_bytes for s in unused)
 
 
 def _remove_trees(paths: Iterable[Path]) -> None:

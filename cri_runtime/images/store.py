@@ -2,8 +2,8 @@
 
 On disk below ``root``: ``catalog.json`` (images and their names), ``blobs/`` (manifests, configs and layers as
 transferred) and ``snapshots/`` (unpacked layers). An image is added in the order blobs, snapshots, catalog, and removed
-in the reverse order. Each step is durable before the next, so a kill or a power cut leaves at worst unreferenced data,
-which the next sweep removes.
+in the reverse order. Each step is durable before the next, so a crash or a power failure leaves at most unreferenced
+data, which the next sweep removes.
 """
 
 import asyncio
@@ -135,12 +135,12 @@ class ImageStore:
         :meth:`get`; if layers must be unpacked, also UnsafeLayer, ContentMismatch, BlobNotFound, OSError.
         """
         full_id = find_image(self._table, image_id, removed=True)
-        _, layers = self._parsed(full_id)
+        _, layers = self._config_and_layers(full_id)
         await self._unpack(layers)
         return [self.snapshots.path(layer.chain_id) for layer in reversed(layers)]
 
     def usage(self) -> DiskUsage:
-        """Bytes and inodes of blobs and snapshots. Blocks a little."""
+        """Bytes and inodes of blobs and snapshots. Blocks briefly."""
         size, count = self.blobs.usage()
         snapshots = [*self.snapshots.all()]
         return DiskUsage(size + sum(s.size_bytes for s in snapshots), count + sum(s.inodes for s in snapshots))
@@ -166,20 +166,20 @@ class ImageStore:
         """The containers that use the image."""
         return frozenset(self._pins.get(image_id, ()))
 
-    # --- changing
+    # --- writing
 
     @asynccontextmanager
     async def holding(self, digests: Iterable[Digest] = ()) -> AsyncIterator[Hold]:
-        """Protect from sweeps all that is stored during the block, and the given blobs and chain ids if they exist.
+        """Protect everything stored during the block from sweeps, as well as the given blobs and chain IDs.
 
-        To add an image, enter the block before the first look at the store, and leave it once the image is added. The
+        To add an image, enter the block before first reading the store, and leave it once the image is added. The
         block's value is a function that protects more digests: await it before checking whether they exist.
         """
         held: list[Digest] = []
 
-        async def hold(more: Iterable[Digest]) -> None:
+        async def hold(extra: Iterable[Digest]) -> None:
             async with self._sweeping:  # wait for a running sweep, which may have decided to remove them
-                batch = [*more]
+                batch = [*extra]
                 held.extend(batch)
                 self._held.update(batch)
 
@@ -198,9 +198,9 @@ class ImageStore:
     async def add(self, manifest: Descriptor, names: Mapping[str, Descriptor]) -> Image:
         """Unpack the image of a stored manifest and add it under full names.
 
-        ``names`` maps each name to the manifest or index behind it. The caller protects the blobs by :meth:`holding`.
-        Raises InvalidManifest, UnsafeLayer, ContentMismatch, BlobNotFound, OSError, and leaves the catalog unchanged
-        then.
+        ``names`` maps each name to the manifest or index behind it. The caller protects the blobs with :meth:`holding`.
+        Raises InvalidManifest, UnsafeLayer, ContentMismatch, BlobNotFound, OSError. After an error, the catalog is
+        unchanged.
         """
         document = parse_document(self.blobs.read(manifest.digest), manifest.media_type)
         if not isinstance(document, Manifest):
@@ -211,14 +211,17 @@ class ImageStore:
         layers = self._read_layers(document)
         async with self.holding([manifest.digest, image_id, *_layer_digests(layers)]):
             await self._unpack(layers)
-            spoken = self._with_subject({manifest, *names.values()})
-            await self._commit(lambda table: table.with_image(image_id, manifest, names, spoken))
+            referrers = self._with_subject({manifest, *names.values()})
+            await self._commit(lambda table: table.with_image(image_id, manifest, names, referrers))
         return self._image(image_id)
 
     def _with_subject(self, documents: Iterable[Descriptor]) -> list[catalog.ArtifactRow]:
         """The catalog rows of those ``documents`` that are referrers."""
-        parsed = ((each, parse_document(self.blobs.read(each.digest), each.media_type)) for each in documents)
-        return [_row(each, document) for each, document in parsed if document.subject]
+        parsed = (
+            (descriptor, parse_document(self.blobs.read(descriptor.digest), descriptor.media_type))
+            for descriptor in documents
+        )
+        return [_row(descriptor, document) for descriptor, document in parsed if document.subject]
 
     async def add_config(self, config: ImageConfig, layers: Sequence[Descriptor], names: Iterable[str]) -> Image:
         """Create an image from a config and stored layers, and add it under full names. The caller holds the layers.
@@ -254,7 +257,7 @@ class ImageStore:
         """Add a name to an image or artifact. Raises as :meth:`get`, and InvalidReference for ``target``."""
         name = normalize(target)
         if name.digest:
-            raise InvalidReference(f'"{target}" has a digest; a tag has none')
+            raise InvalidReference(f'"{target}" has a digest, which a tag must not have')
         artifact = find_artifact(self._table, source)
         if artifact is not None:
             await self.name(artifact, {str(name): self._table.artifacts[artifact].manifest})
@@ -283,7 +286,7 @@ class ImageStore:
         """
         removal = Removal()
 
-        def change(table: catalog.Table) -> catalog.Table:  # decide by the newest table: another removal may be running
+        def change(table: catalog.Table) -> catalog.Table:  # use the newest table: another removal may be running
             nonlocal removal
             table, removal = self._without(table, reference, force)
             return table
@@ -305,7 +308,7 @@ class ImageStore:
             return table.without_names({name}), Removal((name,))
         if name is None and len(tags) > 1 and not force:
             raise ImageInUse(
-                f"{image.id.hex[:12]} has several names ({', '.join(sorted(tags))}); remove these, or force"
+                f"{image.id.hex[:12]} has several names ({', '.join(sorted(tags))}); remove them, or force the removal"
             )
         holders = self.holders(image.id)
         if holders and not force:
@@ -335,26 +338,26 @@ class ImageStore:
 
         ``among``: remove only images with these ids. Empty means all images.
         """
-        doomed: list[Image] = []
+        pruned: list[Image] = []
 
-        def change(table: catalog.Table) -> catalog.Table:  # decide by the newest table: images may have become used
+        def change(table: catalog.Table) -> catalog.Table:  # use the newest table: images may have become used
             images = [image for image in self.images() if not among or image.id in among]
-            doomed[:] = [i for i in images if not self.holders(i.id) and (unused or not i.repo_tags)]
-            return reduce(lambda left, image: left.without_image(image.id, True), doomed, table)
+            pruned[:] = [i for i in images if not self.holders(i.id) and (unused or not i.repo_tags)]
+            return reduce(lambda remaining, image: remaining.without_image(image.id, True), pruned, table)
 
         await self._commit(change)
-        names = tuple(name for image in doomed for name in (*image.repo_tags, *image.repo_digests))
-        return Removal(names, tuple(image.id for image in doomed), await self.sweep())
+        names = tuple(name for image in pruned for name in (*image.repo_tags, *image.repo_digests))
+        return Removal(names, tuple(image.id for image in pruned), await self.sweep())
 
     async def sweep(self) -> int:
         """Remove blobs and snapshots that nothing refers to, and return the bytes freed.
 
-        A sweep runs to its end even if the caller is cancelled. Otherwise a task that waits for it could start to use
-        files that its thread is still removing.
+        A sweep runs to completion even if the caller is cancelled. Otherwise a task that waits for it could start to
+        use files that its thread is still removing.
         """
         return await to_its_end(self._sweep())
 
-    # --- inside
+    # --- internals
 
     async def _sweep(self) -> int:
         async with self._sweeping:
@@ -364,8 +367,8 @@ class ImageStore:
             return await asyncio.to_thread(lambda: self.snapshots.sweep(keep) + self.blobs.sweep(keep))
 
     async def _forget_removed(self) -> None:
-        gone = {key: row for key, row in self._table.images.items() if row.removed and not self._pins.get(key)}
-        for key, row in gone.items():
+        removed = {key: row for key, row in self._table.images.items() if row.removed and not self._pins.get(key)}
+        for key, row in removed.items():
             await self._forget(key, row)
         self._images = {key: parsed for key, parsed in self._images.items() if key in self._table.images}
 
@@ -376,19 +379,21 @@ class ImageStore:
             await self._commit(lambda t: replace(t, images={key: row, **t.images}))
 
     async def _forget_referrers(self) -> None:
-        """Remove referrers whose subject is no longer in the store, and the referrers of these."""
+        """Remove referrers whose subject is no longer in the store, recursively."""
         if not self._table.artifacts:
             return
         named = {row.image_id for row in self._table.names.values()}
         rows = self._table.artifacts
-        here = self._kept_by_names()
+        stored = self._kept_by_names()
         images = self._table.manifests_of_images
-        kept = {digest for digest, row in rows.items() if digest in named or digest in images or row.subject is None}
-        while more := {d for d, row in rows.items() if d not in kept and row.subject in here | kept}:
-            kept |= more
-        gone = set(rows) - kept - set(self._held) - self.blobs.fresh
-        if gone:
-            await self._commit(lambda table: table.without_artifacts(gone))
+        reachable = {
+            digest for digest, row in rows.items() if digest in named or digest in images or row.subject is None
+        }
+        while found := {d for d, row in rows.items() if d not in reachable and row.subject in stored | reachable}:
+            reachable |= found
+        orphans = set(rows) - reachable - set(self._held) - self.blobs.fresh
+        if orphans:
+            await self._commit(lambda table: table.without_artifacts(orphans))
 
     def _roots(self) -> set[Digest]:
         keep = self._kept_by_names()
@@ -399,7 +404,7 @@ class ImageStore:
     def _kept_by_names(self) -> set[Digest]:
         keep = set(self._held)
         for image_id, row in self._table.images.items():
-            keep |= {image_id, row.manifest.digest, *_layer_digests(self._parsed(image_id)[1])}
+            keep |= {image_id, row.manifest.digest, *_layer_digests(self._config_and_layers(image_id)[1])}
         for target in {row.target for row in self._table.names.values()}:
             keep |= {target.digest, *content_of(self.blobs, target).digests}
         for source in self.root_sources:
@@ -409,7 +414,7 @@ class ImageStore:
     async def _commit(self, change: Callable[[catalog.Table], catalog.Table]) -> None:
         """Apply ``change`` to the newest table, and save the result before it becomes visible.
 
-        A commit runs to its end even if the caller is cancelled. Otherwise the next commit could write at the same
+        A commit runs to completion even if the caller is cancelled. Otherwise the next commit could write at the same
         time, and the file could differ from the table in memory.
         """
         await to_its_end(self._change(change))
@@ -443,7 +448,7 @@ class ImageStore:
             return None
 
     def _image(self, image_id: Digest) -> Image:
-        config, layers = self._parsed(image_id)
+        config, layers = self._config_and_layers(image_id)
         names = self._table.names_of(image_id)
         snapshots = [self.snapshots.get(layer.chain_id) for layer in layers]
         return Image(
@@ -458,12 +463,12 @@ class ImageStore:
             manifest=self._table.images[image_id].manifest,
         )
 
-    def _parsed(self, image_id: Digest) -> tuple[ImageConfig, tuple[Layer, ...]]:
+    def _config_and_layers(self, image_id: Digest) -> tuple[ImageConfig, tuple[Layer, ...]]:
         if image_id not in self._images:
             row = self._table.images[image_id]
             document = parse_document(self.blobs.read(row.manifest.digest), row.manifest.media_type)
             if not isinstance(document, Manifest):
-                raise BlobNotFound(f"{row.manifest.digest} is no image manifest")
+                raise BlobNotFound(f"{row.manifest.digest} is not an image manifest")
             self._images[image_id] = (self._read_config(image_id), self._read_layers(document))
         return self._images[image_id]
 
@@ -474,7 +479,7 @@ class ImageStore:
         config = self._read_config(document.config.digest)
         if len(config.diff_ids) != len(document.layers):
             raise InvalidManifest(
-                f"the manifest has {len(document.layers)} layers and its config {len(config.diff_ids)}; it is no image"
+                f"invalid image: the manifest has {len(document.layers)} layers, its config {len(config.diff_ids)}"
             )
         rows = zip(document.layers, config.diff_ids, chain_ids(config.diff_ids), strict=True)
         return tuple(Layer(*row) for row in rows)

@@ -1,7 +1,7 @@
-"""Encode tar headers fast.
+"""Encode tar headers quickly.
 
 Nearly all headers are encoded here, without :mod:`tarfile`, which takes ten times as long. This saves a sixth of the
-processor time of writing a layer with many small files.
+CPU time of writing a layer with many small files.
 
 Source: POSIX.1-2017, pax, "ustar Interchange Format".
 """

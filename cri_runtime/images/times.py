@@ -28,7 +28,7 @@ class DirectoryTimes:
         self._file.close()
 
     def keep(self, rel: Rel, mtime_ns: int) -> None:
-        """Remember the time of a directory."""
+        """Record the time of a directory."""
         path = os.fsencode("/".join(rel))
         self._file.write(_RECORD.pack(mtime_ns, len(path)) + path)
 

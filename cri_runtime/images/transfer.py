@@ -14,7 +14,7 @@ class Progress:
     current_bytes: int = 0
     total_bytes: int = 0
     text: str = ""
-    """A sentence for users."""
+    """A message for users."""
 
 
 Report = Callable[[Progress], None]

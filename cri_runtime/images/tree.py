@@ -1,7 +1,7 @@
 """Directory trees read by file descriptor, and stacks of them merged as overlayfs merges them.
 
 A path inside an image is a tuple of names, ``("usr", "bin")``; ``()`` is the root. This module passes the kernel only
-paths with a single component, so a symbolic link in an image cannot lead out of its tree.
+paths with a single component, so a symbolic link in an image cannot escape its tree.
 """
 
 import errno
@@ -23,7 +23,7 @@ SYMLINKS_MAX = 40
 DEPTH_MAX = 256
 """How many directories may be nested: far more than images need, and few enough for recursive functions."""
 _DIRECTORY = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
-_KEPT_MAX = 32
+_CACHED_FDS_MAX = 32
 _BLOCKED = (errno.ENOTDIR, errno.ELOOP)
 
 
@@ -43,33 +43,33 @@ def resolve(path: Rel, readlink: Callable[[Rel], str | None], follow_last: bool 
     ``readlink`` returns the target of the link at a canonical path, None if there is no link. The last component is
     followed only with ``follow_last``. Raises UnsafeLayer for more than SYMLINKS_MAX links.
     """
-    done: list[str] = []
+    resolved: list[str] = []
     todo = list(reversed(path))
     links = 0
     while todo:
         name = todo.pop()
         if name == "..":
-            del done[-1:]
+            del resolved[-1:]
             continue
-        place = (*done, name)
-        target = readlink(place) if todo or follow_last else None
+        candidate = (*resolved, name)
+        target = readlink(candidate) if todo or follow_last else None
         if target is None:
-            done.append(name)
+            resolved.append(name)
             continue
         links += 1
         if links > SYMLINKS_MAX:
             raise UnsafeLayer(f'"{"/".join(path)}" crosses more than {SYMLINKS_MAX} symbolic links')
         if target.startswith("/"):
-            done.clear()
+            resolved.clear()
         todo.extend(reversed(split(target)))
-    return tuple(done)
+    return tuple(resolved)
 
 
 def check_depth(rel: Rel) -> None:
     """Raise UnsafeLayer for a directory that is nested deeper than DEPTH_MAX."""
     if len(rel) > DEPTH_MAX:
-        shown = "/".join(rel[:4])
-        raise UnsafeLayer(f'"/{shown}/..." has directories more than {DEPTH_MAX} deep in one another')
+        prefix = "/".join(rel[:4])
+        raise UnsafeLayer(f'"/{prefix}/..." has directories nested more than {DEPTH_MAX} deep')
 
 
 class Tree:
@@ -78,7 +78,7 @@ class Tree:
     def __init__(self, path: Path) -> None:
         self.path = path
         self.fd = os.open(path, _DIRECTORY)
-        self._kept: dict[Rel, int] = {}
+        self._cached_fds: dict[Rel, int] = {}
 
     def close(self) -> None:
         """Close the root's descriptor and the cached ones."""
@@ -91,20 +91,20 @@ class Tree:
         The last few descriptors stay open. Callers must call :meth:`forget` when a directory is removed or replaced.
         """
         depth, fd = len(rel), self.fd
-        while depth and rel[:depth] not in self._kept:
+        while depth and rel[:depth] not in self._cached_fds:
             depth -= 1
         if depth:  # in the order of use: the first is the oldest
-            fd = self._kept[rel[:depth]] = self._kept.pop(rel[:depth])
+            fd = self._cached_fds[rel[:depth]] = self._cached_fds.pop(rel[:depth])
         for end in range(depth + 1, len(rel) + 1):
-            fd = self._kept[rel[:end]] = os.open(rel[end - 1], _DIRECTORY, dir_fd=fd)
-            if len(self._kept) > _KEPT_MAX:
-                os.close(self._kept.pop(next(iter(self._kept))))
+            fd = self._cached_fds[rel[:end]] = os.open(rel[end - 1], _DIRECTORY, dir_fd=fd)
+            if len(self._cached_fds) > _CACHED_FDS_MAX:
+                os.close(self._cached_fds.pop(next(iter(self._cached_fds))))
         return fd
 
     def forget(self) -> None:
-        """Close the descriptors that :meth:`kept` has cached."""
-        while self._kept:
-            os.close(self._kept.popitem()[1])
+        """Close the cached directory descriptors."""
+        while self._cached_fds:
+            os.close(self._cached_fds.popitem()[1])
 
     def __enter__(self) -> "Tree":
         return self

@@ -1,4 +1,4 @@
-"""TLS settings of a registry as values: certificate authorities and client certificates."""
+"""The TLS settings of a registry: certificate authorities and client certificates."""
 
 import ssl
 from dataclasses import dataclass
@@ -32,7 +32,7 @@ class Trust:
     def for_aiohttp(self) -> ssl.SSLContext | bool:
         """The ``ssl`` argument for aiohttp: a context, True for the system's CAs, False to check nothing.
 
-        Raises RegistriesFileError naming a bad file.
+        Raises RegistriesFileError, which names the invalid file.
         """
         if not self.clients and (self.insecure or not self.authorities):
             return not self.insecure
@@ -65,7 +65,7 @@ def _context(trust: Trust, stamps: tuple[tuple[int, int, int], ...]) -> ssl.SSLC
             raise RegistriesFileError(f"cannot use the CA file {authority}: {reason(err)}") from err
     for certificate, key in trust.clients:
         try:
-            context.load_cert_chain(certificate, key, password=lambda: "")  # never ask on a terminal
+            context.load_cert_chain(certificate, key, password=lambda: "")  # never prompt for a password
         except (OSError, ValueError) as err:
             files = f"{certificate} and its key {key}" if key else str(certificate)
             raise RegistriesFileError(f"cannot use the client certificate {files}: {reason(err)}") from err

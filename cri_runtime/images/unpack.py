@@ -1,6 +1,6 @@
 """Unpack layers (OCI image-spec, layer.md).
 
-Layers are untrusted input: entries cannot reach outside the root, and every resource has a limit.
+Layers are untrusted input: entries cannot escape the root, and every resource has a limit.
 
 A layer becomes one overlayfs lower directory. Whiteouts become character devices 0/0 or the opaque attribute, but only
 where a layer below has something to hide: overlayfs would list a whiteout in a directory that it does not merge.
@@ -8,9 +8,9 @@ where a layer below has something to hide: overlayfs would list a whiteout in a 
 Links in the image are resolved inside the image, also through the layers below (``upper.py``). An entry ``lib/x`` over
 a lower layer's link ``lib -> usr/lib`` is written to ``usr/lib``, as by tools that apply layers to a mounted stack.
 
-A layer reads those below only where it must: for a parent directory that it does not contain itself, for a hard link
-to a file of theirs, and at its end for its whiteouts. So layers can unpack in parallel. No list of unpacked files is
-kept in memory: the target directory has it.
+A layer reads the lower layers only where it must: for a parent directory that it does not contain itself, for a hard
+link to one of their files, and at its end for its whiteouts. Layers can therefore unpack in parallel. No list of
+unpacked files is kept in memory: the target directory serves as that list.
 """
 
 import os
@@ -41,7 +41,7 @@ class Limits:
 
     entries: int = 2_000_000
     free_bytes: int = 1 << 30
-    """Unpacked bytes that are allowed whatever the compression ratio."""
+    """Unpacked bytes that are allowed regardless of the compression ratio."""
     ratio: int = 1100
     """Maximum ratio of unpacked to compressed bytes, beyond ``free_bytes``. Gzip reaches 1030 for zeros, of which a
     disk image may consist. A higher ratio means a decompression bomb in another format."""
@@ -71,21 +71,21 @@ def unpack(
         below: the directory of the image to unpack into; it is created too.
         implied_ns: the modification time of directories that have no entry of their own.
 
-    Reads the tar only up to its end mark; ``layer.diff_id()`` reads the rest. Blocks: call it in a thread.
-    Raises UnsafeLayer naming the entry, OSError naming the path. The caller then removes the half-filled ``target``.
+    Reads the tar only up to its end marker; ``layer.diff_id()`` reads the rest. Blocks: call it in a thread.
+    Raises UnsafeLayer with the entry's name, and OSError with the path. The caller then removes the partial ``target``.
     """
     with closing(Upper(target, lowers, implied_ns)) as upper:
         unpacker = _Unpacker(layer, upper, limits or Limits(), whiteouts)
         if below:
             upper.directory(below, "/".join(below))
         for header, tar in headers(layer):
-            if not below or _moved(header, below):
+            if not below or _relocate(header, below):
                 unpacker.take(header, tar)
         upper.finish()
         return Usage(unpacker.size_bytes, upper.inodes)
 
 
-def _moved(entry: Header, below: Rel) -> bool:
+def _relocate(entry: Header, below: Rel) -> bool:
     """Move an entry below the directory ``below``. False if the entry is the root, which stands for that directory."""
     names = names_of(entry.name)
     entry.name = "/".join((*below, *names))
@@ -95,14 +95,14 @@ def _moved(entry: Header, below: Rel) -> bool:
 
 
 class _Unpacker:
-    """The state of one unpacking."""
+    """The state of one unpack operation."""
 
     def __init__(self, layer: LayerReader, upper: Upper, limits: Limits, whiteouts: bool) -> None:
         self._layer = layer
         self._upper = upper
         self._limits = limits
         self._whiteouts = whiteouts
-        self._brought_up: set[Rel] = set()
+        self._copied_up: set[Rel] = set()
         """Files copied from layers below because this layer has hard links to them."""
         self._entries = 0
         self.size_bytes = 0
@@ -149,12 +149,12 @@ class _Unpacker:
 
     def _make(self, tar: tarfile.TarFile, entry: Header, rel: Rel) -> None:
         if entry.type == tarfile.DIRTYPE:
-            self._make_directory(entry, rel)
+            self._create_directory(entry, rel)
             return
         check_owner(entry.name, entry.uid, entry.gid)
-        make = _MAKERS.get(entry.type)
+        make = _CREATORS.get(entry.type)
         if make is None:
-            raise UnsafeLayer(f'"{entry.name}": tar entries of type {entry.type!r} are not known')
+            raise UnsafeLayer(f'"{entry.name}": tar entries of type {entry.type!r} are not supported')
         try:
             make(self, tar, entry, rel)
         except FileExistsError:
@@ -162,7 +162,7 @@ class _Unpacker:
             make(self, tar, entry, rel)
         self._upper.inodes += 1
 
-    def _make_directory(self, entry: Header, rel: Rel) -> None:
+    def _create_directory(self, entry: Header, rel: Rel) -> None:
         check_depth(rel)
         try:
             self._upper.mkdir(rel, entry.mode, hide=False)
@@ -191,12 +191,12 @@ class _Unpacker:
 
     def _copy(self, entry: Header, fd: int) -> None:
         """Copy the content of a file without holes directly from the stream."""
-        left = entry.size
-        while left:
-            piece = self._layer.piece(left)
+        remaining = entry.size
+        while remaining:
+            piece = self._layer.piece(remaining)
             if not piece:
                 raise UnsafeLayer(f'"{entry.name}": the layer ends inside the file')
-            left -= len(piece)
+            remaining -= len(piece)
             self._grow(entry, len(piece))
             write_all(fd, piece)
 
@@ -226,10 +226,10 @@ class _Unpacker:
         parent, name = self._upper.at(rel[:-1]), rel[-1]
         major, minor = entry.device
         if not (0 <= major < 1 << 12 and 0 <= minor < 1 << 20):
-            raise UnsafeLayer(f'"{entry.name}": no device {major}:{minor}')
+            raise UnsafeLayer(f'"{entry.name}": invalid device number {major}:{minor}')
         if entry.type == tarfile.CHRTYPE and (major, minor) == (0, 0):
             raise UnsafeLayer(f'"{entry.name}": a device that hides files of other layers')
-        # In a user namespace the kernel makes no devices, so an empty file stands in.
+        # The kernel creates no devices in a user namespace, so use an empty file instead.
         kind = stat.S_IFREG if RIGHTS.is_confined and entry.type != tarfile.FIFOTYPE else _NODES[entry.type]
         os.mknod(name, kind | 0o600, os.makedev(major, minor), dir_fd=parent)
         os.chown(name, *RIGHTS.owner(entry.uid, entry.gid), dir_fd=parent, follow_symlinks=False)
@@ -238,28 +238,28 @@ class _Unpacker:
 
     def _link(self, tar: tarfile.TarFile, entry: Header, rel: Rel) -> None:
         names = names_of(entry.linkname)
-        place = names if self._upper.is_known_directory(names[:-1]) else resolve(names, self._upper.readlink)
-        present = self._upper.tree.lstat(place) if place else None
+        target = names if self._upper.is_known_directory(names[:-1]) else resolve(names, self._upper.readlink)
+        present = self._upper.tree.lstat(target) if target else None
         if present is not None and not is_whiteout(present):
             linked: StackEntry | None = StackEntry(present, self._upper.tree)
         else:
-            linked = self._upper.stack.lookup(place) if place else None
-        if linked is None or place == rel:
-            raise UnsafeLayer(f'"{entry.name}": a hard link to "{entry.linkname}", which is not there')
+            linked = self._upper.stack.lookup(target) if target else None
+        if linked is None or target == rel:
+            raise UnsafeLayer(f'"{entry.name}": a hard link to "{entry.linkname}", which does not exist')
         if linked.is_dir:
             raise UnsafeLayer(f'"{entry.name}": a hard link to "{entry.linkname}", a directory')
         if linked.tree is not self._upper.tree:
-            self._copy_up(linked, place, entry.name)
-        with self._upper.tree.directory(place[:-1]) as source:
-            os.link(place[-1], rel[-1], src_dir_fd=source, dst_dir_fd=self._upper.at(rel[:-1]), follow_symlinks=False)
+            self._copy_up(linked, target, entry.name)
+        with self._upper.tree.directory(target[:-1]) as source:
+            os.link(target[-1], rel[-1], src_dir_fd=source, dst_dir_fd=self._upper.at(rel[:-1]), follow_symlinks=False)
 
     def _copy_up(self, lower: StackEntry, rel: Rel, entry_name: str) -> None:
         """Copy a lower layer's file into this layer, so that a hard link to it can be created."""
         if not stat.S_ISREG(lower.st.st_mode):
             raise UnsafeLayer(f'"{entry_name}": a hard link to a lower layer\'s special file or link')
-        if rel in self._brought_up:  # copying it again and again would let a tiny layer fill the disk
+        if rel in self._copied_up:  # copying it repeatedly would let a tiny layer fill the disk
             raise UnsafeLayer(f'"{entry_name}": a hard link to "{"/".join(rel)}", which this layer has removed')
-        self._brought_up.add(rel)
+        self._copied_up.add(rel)
         self._upper.directory(rel[:-1], entry_name)
         source = lower.tree.open(rel)
         target = os.open(rel[-1], _CREATE, 0o600, dir_fd=self._upper.at(rel[:-1]))
@@ -282,7 +282,7 @@ class _Unpacker:
         check_owner(entry.name, entry.uid, entry.gid)
         uid, gid = RIGHTS.owner(entry.uid, entry.gid)
         os.fchown(fd, uid, gid)
-        # A program of a user who does not exist here must not run as root instead.
+        # A setuid program whose owner cannot be mapped must not run as root instead.
         lost = (stat.S_ISUID if uid != entry.uid else 0) | (stat.S_ISGID if gid != entry.gid else 0)
         os.fchmod(fd, entry.mode & 0o7777 & ~lost)
         for key, value in entry.xattrs.items():
@@ -291,7 +291,7 @@ class _Unpacker:
 
 
 _NODES = {tarfile.FIFOTYPE: stat.S_IFIFO, tarfile.CHRTYPE: stat.S_IFCHR, tarfile.BLKTYPE: stat.S_IFBLK}
-_MAKERS: dict[bytes, Callable[[_Unpacker, tarfile.TarFile, Header, Rel], None]] = {
+_CREATORS: dict[bytes, Callable[[_Unpacker, tarfile.TarFile, Header, Rel], None]] = {
     tarfile.REGTYPE: _Unpacker._file,
     tarfile.LNKTYPE: _Unpacker._link,
     tarfile.SYMTYPE: _Unpacker._symlink,

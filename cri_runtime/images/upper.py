@@ -42,17 +42,17 @@ class Upper:
         self.inodes = 0
         self._lowers = lowers
         self._implied_ns = implied_ns
-        self.inexact, self.owner = _given(self.tree.fd)
+        self.inexact, self.owner = _probe_file_defaults(self.tree.fd)
         """The defaults of new files: which bits of their mode must be set explicitly, and their owner. Not setting
-        the others saves a quarter of the processor time of a layer with many small files."""
+        the others saves a quarter of the CPU time for a layer with many small files."""
         self.times = DirectoryTimes(target.parent)
         self._open.callback(self.times.close)
         self._known_directories: set[Rel] = {()}
         self._hidden: list[tuple[Rel, bool]] = []
         """Whiteouts to apply once the layers below are known; True: an opaque directory."""
         self._last = _ROOT
-        """The parent directory of the last entry, as text and as a path. The next entry mostly has the same one, which
-        saves a fifth of the processor time of a layer with many small files."""
+        """The parent directory of the last entry, as text and as a path. The next entry usually has the same one, which
+        saves a fifth of the CPU time for a layer with many small files."""
 
     def close(self) -> None:
         """Close the trees."""
@@ -67,8 +67,10 @@ class Upper:
     # --- paths
 
     def place(self, path: str) -> Rel:
-        """The canonical path of the entry ``path``; () is the root. Its parent directory is created if necessary.
-        Raises UnsafeLayer."""
+        """Return the canonical path of the entry ``path``, creating its parent directory if necessary.
+
+        () is the root. Raises UnsafeLayer.
+        """
         head, _, name = path.rpartition("/")
         if head == self._last[0] and name and name[0] != "." and len(name) < 64 and "\0" not in name:
             return (*self._last[1], name)
@@ -119,12 +121,12 @@ class Upper:
         if self.is_known_directory(path):
             self.note(path)
             return path
-        place = resolve(path, self.readlink, follow_last=True)
-        check_depth(place)
-        for depth in range(1, len(place) + 1):
-            if place[:depth] not in self._known_directories:
-                self._ensure(place[:depth], entry_name)
-        return place
+        resolved = resolve(path, self.readlink, follow_last=True)
+        check_depth(resolved)
+        for depth in range(1, len(resolved) + 1):
+            if resolved[:depth] not in self._known_directories:
+                self._ensure(resolved[:depth], entry_name)
+        return resolved
 
     def note(self, rel: Rel) -> None:
         """Remember that ``rel`` is a directory of the upper tree, not a link."""
@@ -160,7 +162,7 @@ class Upper:
             else:
                 self.times.keep(rel, self._implied_ns)
         elif not stat.S_ISDIR(present.st_mode):
-            raise UnsafeLayer(f'"{entry_name}": "{"/".join(rel)}" is no directory')
+            raise UnsafeLayer(f'"{entry_name}": "{"/".join(rel)}" is not a directory')
         self.note(rel)
 
     def mkdir(self, rel: Rel, mode: int, hide: bool) -> None:
@@ -183,7 +185,7 @@ class Upper:
         self.times.keep(rel, self._implied_ns or below.st.st_mtime_ns)
 
     def heed(self, mode: int) -> None:
-        """Note the mode of a directory.
+        """Record the mode of a directory.
 
         With the set-group-ID bit, new files in it inherit its group, and new directories also the bit. So from then on
         owner and mode are always set explicitly.
@@ -217,8 +219,7 @@ class Upper:
     # --- whiteouts
 
     def hide(self, rel: Rel, path: str) -> None:
-        """Apply the whiteout ``path``, which stands at ``rel``: now if the layers below are known, else as soon as they
-        are. Raises UnsafeLayer."""
+        """Apply the whiteout ``path`` at ``rel``, deferred until the lower layers are known. Raises UnsafeLayer."""
         *parent, name = rel
         opaque = name == OPAQUE_MARKER
         if not opaque and name.startswith(_AUFS_PREFIX):
@@ -256,16 +257,16 @@ class Upper:
             self._set_opaque(rel)
 
 
-def _given(folder: int) -> tuple[int, tuple[int, int] | None]:
-    """Find out which mode and owner a new file in the open directory ``folder`` gets by default.
+def _probe_file_defaults(dir_fd: int) -> tuple[int, tuple[int, int] | None]:
+    """Determine the default mode and owner of a new file in the open directory ``dir_fd``.
 
     Returns the mode bits that must be set explicitly, because the umask or an access control list may remove them, and
     the owner; None if the owner is not known in advance.
     """
-    if os.fstat(folder).st_mode & stat.S_ISGID:
+    if os.fstat(dir_fd).st_mode & stat.S_ISGID:
         return 0o7777, None
     try:
-        fd = os.open(".", os.O_TMPFILE | os.O_WRONLY | os.O_CLOEXEC, 0o777, dir_fd=folder)
+        fd = os.open(".", os.O_TMPFILE | os.O_WRONLY | os.O_CLOEXEC, 0o777, dir_fd=dir_fd)
     except OSError:  # the file system does not support O_TMPFILE
         return 0o7777, None
     try:

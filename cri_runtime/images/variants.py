@@ -1,4 +1,4 @@
-"""Architecture variants: which programs run on which processor.
+"""Architecture variants: which programs run on which CPU.
 
 Source: x86-64 psABI, "Micro-Architecture Levels"; OCI image-spec, image-index.md, "Platform Variants".
 """
@@ -9,8 +9,8 @@ from pathlib import Path
 
 _ORDERED = {"amd64": ("v1", "v2", "v3", "v4"), "arm": ("v5", "v6", "v7", "v8"), "arm64": ("v8", "v9")}
 """In ascending order: each variant also runs programs for the variants before it."""
-_USUAL = {"amd64": "v1", "arm": "v7", "arm64": "v8"}
-"""The variant that an architecture without one means."""
+_DEFAULT_VARIANTS = {"amd64": "v1", "arm": "v7", "arm64": "v8"}
+"""The variant that is assumed if none is specified."""
 _AMD64_FEATURES = {
     "v2": {"cx16", "lahf_lm", "popcnt", "ssse3", "sse4_1", "sse4_2"},
     "v3": {"abm", "avx", "avx2", "bmi1", "bmi2", "f16c", "fma", "movbe", "xsave"},
@@ -19,14 +19,14 @@ _AMD64_FEATURES = {
 
 
 def runs(architecture: str, variant: str) -> tuple[str, ...]:
-    """The variants whose programs run on a processor of ``variant``, the best first. Pure."""
-    wanted = variant or _USUAL.get(architecture, "")
+    """The variants whose programs run on a CPU of ``variant``, the best first. Pure."""
+    target = variant or _DEFAULT_VARIANTS.get(architecture, "")
     order = _ORDERED.get(architecture, ())
-    return order[: order.index(wanted) + 1][::-1] if wanted in order else (wanted,)
+    return order[: order.index(target) + 1][::-1] if target in order else (target,)
 
 
 def amd64_level(features: Iterable[str]) -> str:
-    """The level of a processor with these features, as Linux names them. Pure."""
+    """The level of a CPU with these features, as Linux names them. Pure."""
     level, present = "v1", set(features)
     for name, needed in _AMD64_FEATURES.items():
         if not needed <= present:
@@ -37,7 +37,7 @@ def amd64_level(features: Iterable[str]) -> str:
 
 @cache
 def machine_level() -> str:
-    """The level of this machine's processor, which must be an amd64 one."""
+    """The level of this host's CPU, which must be amd64."""
     try:
         lines = Path("/proc/cpuinfo").read_text().splitlines()
     except OSError:

@@ -1,12 +1,11 @@
 """A process that unpacks layers: ``python -m cri_runtime.images.worker``, started by :mod:`.workers`.
 
-It is a process and not a thread because unpacking consists of many short system calls, around which Python threads
-compete for the interpreter lock: two threads were measured slower than one. A process also returns all its memory when
-it ends.
+It is a process rather than a thread because unpacking consists of many short system calls, around which Python threads
+compete for the interpreter lock: two threads measured slower than one. A process also releases all its memory on exit.
 
-Its standard input is a socket, with one JSON message per line in both directions. It receives a job, and answers with
-the fields of :class:`.unpack.Usage` and the diff id, or with an error. During a job it may ask for the layers below
-with ``{"need": true}``, and then waits for the line that says that they are unpacked. It exits when the socket closes
+Its standard input is a socket, with one JSON message per line in both directions. It receives a job, and responds with
+the fields of :class:`.unpack.Usage` and the diff ID, or with an error. During a job it may request the lower layers
+with ``{"need": true}``, and then waits for a line that confirms that they are unpacked. It exits when the socket closes
 or its parent process dies.
 """
 
@@ -31,19 +30,19 @@ def main() -> None:
     prctl(PR_SET_PDEATHSIG, signal.SIGKILL)  # else it would keep writing into a store that a new parent has opened
     if os.getppid() != int(sys.argv[1]):
         return
-    signal.signal(signal.SIGINT, signal.SIG_IGN)  # the parent handles Ctrl-C and ends this process
+    signal.signal(signal.SIGINT, signal.SIG_IGN)  # the parent handles Ctrl-C and stops this process
     os.umask(0)
     with socket.socket(fileno=0) as channel, channel.makefile("r") as lines:
         for line in lines:
-            _say(channel, _answer(json.loads(line), channel, lines))
+            _send(channel, _answer(json.loads(line), channel, lines))
 
 
 def _answer(job: dict[str, Any], channel: socket.socket, lines: TextIO) -> dict[str, Any]:
     def below() -> Sequence[Path]:
         if job["lowers"]:
-            _say(channel, {"need": True})
+            _send(channel, {"need": True})
             if not lines.readline():
-                raise UnsafeLayer("nobody waits for this layer any more")
+                raise UnsafeLayer("the layer is no longer needed")
         return [Path(path) for path in job["lowers"]]
 
     try:
@@ -56,7 +55,7 @@ def _answer(job: dict[str, Any], channel: socket.socket, lines: TextIO) -> dict[
         return {"errno": err.errno, "text": err.strerror or str(err), "path": os.fsdecode(err.filename or "")}
 
 
-def _say(channel: socket.socket, message: dict[str, Any]) -> None:
+def _send(channel: socket.socket, message: dict[str, Any]) -> None:
     channel.sendall(json.dumps(message).encode() + b"\n")
 
 

@@ -17,7 +17,7 @@ from cri_runtime.images.unpack import Limits, Usage
 from knarr.programs import Process, ended, start
 
 _COUNT_MAX = 4
-_END_S = 5.0
+_EXIT_TIMEOUT_S = 5.0
 """How long a process may take to exit after it has closed its socket."""
 _COMMAND = (sys.executable, "-P", "-X", "utf8", "-m", "cri_runtime.images.worker")
 
@@ -26,7 +26,7 @@ Below = Callable[[], Awaitable[None]]
 
 
 class WorkerLost(OSError):
-    """The process ended during a job."""
+    """The process exited during a job."""
 
 
 @dataclass(frozen=True)
@@ -41,7 +41,7 @@ class Job:
 
 
 class Workers:
-    """A pool of processes, one per processor but at most four. One event loop owns it."""
+    """A pool of processes, one per CPU but at most four. One event loop owns it."""
 
     def __init__(self) -> None:
         self.slots = asyncio.Semaphore(min(os.cpu_count() or 1, _COUNT_MAX))
@@ -51,7 +51,7 @@ class Workers:
 
     @asynccontextmanager
     async def working(self) -> AsyncIterator[None]:
-        """Allow processes during the block. They end when the last such block ends."""
+        """Allow processes during the block. They are stopped when the last such block exits."""
         self._users += 1
         try:
             yield
@@ -90,10 +90,10 @@ class _Worker:
     @classmethod
     async def start(cls) -> "_Worker":
         """Start a process. Raises OSError."""
-        ours, theirs = socket.socketpair()
-        with theirs:
-            process = start([*_COMMAND, str(os.getpid())], stdin=theirs)
-        return cls(process, *await asyncio.open_connection(sock=ours))
+        parent_socket, child_socket = socket.socketpair()
+        with child_socket:
+            process = start([*_COMMAND, str(os.getpid())], stdin=child_socket)
+        return cls(process, *await asyncio.open_connection(sock=parent_socket))
 
     async def end(self) -> None:
         """Kill the process. The caller removes what it was writing."""
@@ -102,17 +102,17 @@ class _Worker:
         await ended(self._process)
 
     async def unpack(self, job: Job, below: Below) -> tuple[Usage, Digest]:
-        """Unpack a layer. Return its disk usage and its diff id. Raises WorkerLost, and as :func:`.unpack`."""
+        """Unpack a layer. Return its disk usage and diff ID. Raises WorkerLost, and the errors of :func:`.unpack`."""
         paths = {"blob": str(job.blob), "target": str(job.target), "lowers": [*map(str, job.lowers)]}
-        answer = await self._ask({**paths, "limits": asdict(job.limits)})
-        if "need" in answer:
+        response = await self._ask({**paths, "limits": asdict(job.limits)})
+        if "need" in response:
             await below()
-            answer = await self._ask({"there": True})
-        if "unsafe" in answer:
-            raise UnsafeLayer(answer["unsafe"])
-        if "errno" in answer:
-            raise OSError(answer["errno"], answer["text"], answer["path"])
-        return Usage(answer["size_bytes"], answer["inodes"]), Digest(answer["diff_id"])
+            response = await self._ask({"there": True})
+        if "unsafe" in response:
+            raise UnsafeLayer(response["unsafe"])
+        if "errno" in response:
+            raise OSError(response["errno"], response["text"], response["path"])
+        return Usage(response["size_bytes"], response["inodes"]), Digest(response["diff_id"])
 
     async def _status(self) -> int:
         """The exit code of the process, or the negative number of the signal that killed it.
@@ -120,7 +120,7 @@ class _Worker:
         Kill the process if it has closed its socket but does not exit.
         """
         try:
-            async with asyncio.timeout(_END_S):
+            async with asyncio.timeout(_EXIT_TIMEOUT_S):
                 return await ended(self._process)
         except TimeoutError:
             await self.end()
@@ -134,6 +134,6 @@ class _Worker:
             line = b""
         if not line:
             status = await self._status()
-            raise WorkerLost(f"the process that unpacked the layer was killed (status {status}); is memory short?")
-        answer: dict[str, Any] = json.loads(line)
-        return answer
+            raise WorkerLost(f"the process that unpacked the layer was killed (status {status}); memory may be low")
+        response: dict[str, Any] = json.loads(line)
+        return response

@@ -1,8 +1,8 @@
-"""The images that the workloads of the node's cluster name. Pruning keeps them.
+"""The images that the cluster's workloads reference. Pruning keeps them.
 
-The kubelet reports the names, and they are stored, because the cluster may be stopped at the time of a prune. While a
-kubelet is connected, a prune first asks it for the current names: prunes are numbered, and a report carries the number
-of the prune that it responds to.
+The kubelet reports the names, and they are stored because the cluster may be stopped at the time of a prune. While a
+kubelet is connected, a prune first requests the current names from it: prunes are numbered, and a report carries the
+number of the prune that it responds to.
 """
 
 import asyncio
@@ -29,7 +29,7 @@ class WorkloadImages:
     def __init__(self, store: ImageStore) -> None:
         self._store, self._path = store, store.root / "workload-images.json"
         self._names: list[str] = []
-        self._asked = self._reported = self._kubelets = 0
+        self._requested = self._reported = self._kubelets = 0
         self._changed = asyncio.Condition()
         self._is_closed = False
         try:
@@ -52,7 +52,7 @@ class WorkloadImages:
         """Get the current names from the kubelet, if one is connected."""
         with suppress(TimeoutError):
             async with asyncio.timeout(REPORT_S_MAX), self._changed:
-                self._asked = number = self._asked + 1
+                self._requested = number = self._requested + 1
                 self._changed.notify_all()
                 await self._changed.wait_for(lambda: self._reported >= number or not self._kubelets)
 
@@ -60,7 +60,7 @@ class WorkloadImages:
         """Replace the names. ``prune`` is the number that :meth:`prunes` has yielded, or 0."""
         async with self._changed:
             self._names = sorted(names)
-            self._reported = max(self._reported, min(prune, self._asked))
+            self._reported = max(self._reported, min(prune, self._requested))
             self._changed.notify_all()
             if self._names != self._stored:
                 try:
@@ -71,23 +71,23 @@ class WorkloadImages:
                     log.warning("cannot store the images of workloads", extra={"cause": str(err)})
 
     async def aclose(self) -> None:
-        """End the iterations over :meth:`prunes`."""
+        """Stop the iterations over :meth:`prunes`."""
         async with self._changed:
             self._is_closed = True
             self._changed.notify_all()
 
     async def prunes(self) -> AsyncGenerator[int, None]:
         """Yield the number of each prune that waits for a :meth:`report`. The caller counts as a connected kubelet."""
-        seen = self._asked
+        seen = self._requested
         self._kubelets += 1
         try:
             while True:
                 async with self._changed:
-                    while self._asked == seen and not self._is_closed:
+                    while self._requested == seen and not self._is_closed:
                         await self._changed.wait()
                     if self._is_closed:
                         return
-                    seen = self._asked
+                    seen = self._requested
                 yield seen
         finally:
             self._kubelets -= 1

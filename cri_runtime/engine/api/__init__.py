@@ -1,1 +1,1 @@
-"""The routes of the Docker Engine API, one file for each group. They only translate HTTP."""
+"""The HTTP routes of the Docker Engine API, one module per resource. Handlers contain no engine logic."""

@@ -1,6 +1,6 @@
-"""The HTTP application: all routes, with and without a version in the path, and errors as Docker sends them.
+"""The HTTP application: all routes, with and without a version prefix, and Docker's error responses.
 
-A handler is cancelled when its client goes away. Work that must not stop half way is shielded where it is done.
+A handler is cancelled when its client disconnects. Operations that must not be interrupted shield themselves.
 """
 
 import json
@@ -40,25 +40,25 @@ log = logging.getLogger(__name__)
 
 GROUPS = (containers, streams, files, networks, images, build, volumes, system, swarm)
 BODY_BYTES_MAX = 16 << 20
-"""The limit of bodies that are read as a whole. Archives are streamed."""
+"""The size limit of buffered request bodies. Archives are streamed."""
 WARNING_HEADERS_MAX = 20
 HEADERS = {"Api-Version": NEWEST, "Docker-Experimental": "false", "Ostype": "linux", "Server": "knarr"}
 
 
 def application(engine: Engine) -> web.Application:
-    """The API of an engine."""
+    """Create the application that serves the API of an engine."""
     merged_slashes = web.normalize_path_middleware(append_slash=False)  # a container's name may begin with a slash
-    app = web.Application(middlewares=[merged_slashes, _guarded], client_max_size=BODY_BYTES_MAX)
+    app = web.Application(middlewares=[merged_slashes, _handle_errors], client_max_size=BODY_BYTES_MAX)
     app[ENGINE] = engine
     routes: list[Any] = [web.get("/_ping", _ping), *(route for group in GROUPS for route in group.routes)]
     for prefix in ("", r"/v{version:[0-9][0-9.]*}"):
-        app.add_routes(web.route(each.method, prefix + each.path, each.handler, **each.kwargs) for each in routes)
+        app.add_routes(web.route(route.method, prefix + route.path, route.handler, **route.kwargs) for route in routes)
     app.on_response_prepare.append(_add_headers)
     return app
 
 
 def refusing(reason: str) -> web.Application:
-    """The API of an engine that cannot serve: every request fails with ``reason``."""
+    """Create an application that fails every request with ``reason``, for an engine that cannot start."""
 
     async def refuse(request: web.Request) -> web.Response:
         response = answer({"message": reason}, 500)
@@ -84,7 +84,7 @@ async def _add_headers(request: web.Request, response: web.StreamResponse) -> No
 
 
 @web.middleware
-async def _guarded(request: web.Request, handler: Any) -> web.StreamResponse:
+async def _handle_errors(request: web.Request, handler: Any) -> web.StreamResponse:
     log.debug("request", extra={"method": request.method, "path": request.path})
     try:
         _check_version(request)

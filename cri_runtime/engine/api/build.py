@@ -1,4 +1,4 @@
-"""The routes of builds. Each handler imports what it needs, so that an engine that never builds stays small."""
+"""The build routes. Handlers import their modules lazily, so an engine that never builds uses less memory."""
 
 import asyncio
 import json
@@ -32,7 +32,7 @@ routes = web.RouteTableDef()
 
 _CHUNK_BYTES = 1 << 18
 _running: dict["asyncio.Task[None]", str] = {}
-"""The ``buildid`` of each build, until it ends or is cancelled."""
+"""The ``buildid`` of each build, until it finishes or is cancelled."""
 
 
 @routes.post("/build")
@@ -44,7 +44,7 @@ async def build(request: web.Request) -> web.StreamResponse:
     try:
         await task
     except asyncio.CancelledError:
-        if task in _running:  # the client has gone
+        if task in _running:  # the client has disconnected
             raise
         await lines.send(_error_line("context canceled"))
     except (*FAILURES, ImageError) as err:
@@ -58,7 +58,7 @@ async def build(request: web.Request) -> web.StreamResponse:
 
 
 async def _build(request: web.Request, lines: Lines) -> None:
-    engine, start, query = engine_of(request), _start_of(request), request.query
+    engine, start, query = engine_of(request), _parse_build_request(request), request.query
     body, remote = request.content.iter_chunked(_CHUNK_BYTES), query.get("remote", "")
     if (version := query.get("version") or "1") not in ("1", "2"):
         raise BadRequest(f"invalid version {version}")
@@ -75,8 +75,8 @@ async def _build(request: web.Request, lines: Lines) -> None:
     return await classic.build(engine, start, remote, body, warnings_of(request), flag(request, "q"), lines.send)
 
 
-def _start_of(request: web.Request) -> pb.BuildStart:
-    """The parameters as a request for the builder. Raises BadRequest, Unsupported."""
+def _parse_build_request(request: web.Request) -> pb.BuildStart:
+    """Convert the query parameters to a request for the builder. Raises BadRequest, Unsupported."""
     query = request.query
     if flag(request, "squash"):
         raise BadRequest("squash is only supported with experimental mode")
@@ -98,7 +98,7 @@ def _start_of(request: web.Request) -> pb.BuildStart:
         pull=flag(request, "pull"),
         network="default" if network == "bridge" else network,
         logins=logins_of(decoded(request.headers.get("X-Registry-Config", ""))),
-        hosts=[re.sub(r"(?<=[:=])host-gateway\Z", gateway, each) for each in query.getall("extrahosts", ())],
+        hosts=[re.sub(r"(?<=[:=])host-gateway\Z", gateway, host) for host in query.getall("extrahosts", ())],
         shm_bytes=min(max(number(request, "shmsize") or 0, 0), 1 << 62),
     )
 
@@ -117,10 +117,10 @@ def _error_line(message: str, exit_code: int = 0) -> dict[str, Any]:
 
 @routes.post("/build/cancel")
 async def cancel(request: web.Request) -> web.Response:
-    """End the build with a ``buildid``. As in Docker, an unknown one is no error."""
+    """Cancel the build with a ``buildid``. As in Docker, an unknown ID is not an error."""
     if not (build_id := request.query.get("id")):
         raise BadRequest("build ID not provided")
-    for task in [task for task, its_id in _running.items() if its_id == build_id]:
+    for task in [task for task, task_build_id in _running.items() if task_build_id == build_id]:
         del _running[task]
         task.cancel()
     return web.Response()
@@ -147,7 +147,7 @@ async def prune(request: web.Request) -> web.Response:
 
 @routes.post("/session")
 async def session(request: web.Request) -> web.StreamResponse:
-    """Take over the connection as a session of BuildKit."""
+    """Hijack the connection for a BuildKit session."""
     from cri_runtime.engine.build.buildkit.session import ID_HEADER, hold
 
     _check_upgrade(request)
@@ -158,7 +158,7 @@ async def session(request: web.Request) -> web.StreamResponse:
 
 @routes.post("/grpc")
 async def grpc(request: web.Request) -> web.StreamResponse:
-    """Take over the connection for BuildKit's services."""
+    """Hijack the connection for BuildKit's gRPC services."""
     from cri_runtime.engine.build.buildkit.control import serve
 
     _check_upgrade(request)

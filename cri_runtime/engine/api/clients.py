@@ -1,4 +1,4 @@
-"""The connections on which clients attach to a process: a bare one, or a WebSocket."""
+"""Client connections for attach and exec: a hijacked connection or a WebSocket."""
 
 import asyncio
 import fcntl
@@ -17,7 +17,7 @@ CHUNK_BYTES = 32 << 10
 
 
 def frame(stream: int, data: bytes, tty: bool) -> bytes:
-    """Pure: output as Docker sends it. Without a terminal a header names the stream and the length."""
+    """Pure: encode output as Docker does. Without a TTY, a header holds the stream number and the length."""
     return data if tty else struct.pack(">BxxxI", stream, len(data)) + data
 
 
@@ -27,7 +27,7 @@ def content_type(request: web.Request, tty: bool) -> str:
 
 
 class Bare:
-    """A connection that has left HTTP. The end of its input is not its end: clients close their half early."""
+    """A hijacked connection. EOF on its input does not close it, because clients half-close early."""
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, tty: bool) -> None:
         self._reader, self._writer, self._tty = reader, writer, tty
@@ -41,16 +41,16 @@ class Bare:
     async def write(self, stream: int, data: bytes) -> None:
         """See :class:`Client`."""
         if not self._is_head_read:
-            await self._head_read()
+            await self._wait_until_headers_read()
         if self._writer.is_closing():
-            raise ConnectionResetError("the client has gone")
+            raise ConnectionResetError("the client has disconnected")
         self._writer.write(frame(stream, data, self._tty))
         await self._writer.drain()
 
-    async def _head_read(self) -> None:
-        """Wait until the client has read the response's head. docker-py loses output that it reads together with that.
+    async def _wait_until_headers_read(self) -> None:
+        """Wait until the client has read the response headers. docker-py loses output that arrives in the same read.
 
-        The kernel counts a unix socket's bytes until the peer has read them, and for a moment one byte more.
+        The kernel counts the bytes of a Unix socket until the peer has read them, and briefly reports one extra byte.
         """
         with select.epoll() as poll:
             poll.register(self._fd(), select.EPOLLOUT | select.EPOLLET)
@@ -67,20 +67,20 @@ class Bare:
 
     def _fd(self) -> int:
         if self._writer.is_closing():
-            raise ConnectionResetError("the client has gone")
+            raise ConnectionResetError("the client has disconnected")
         return int(self._socket.fileno())
 
 
 @asynccontextmanager
 async def bare(request: web.Request, tty: bool) -> AsyncIterator[Bare]:
-    """Take the request's connection. The loss of the client ends the block without an error."""
-    async with hijack(request, content_type(request, tty) if "Upgrade" in request.headers else RAW) as ends:
+    """Hijack the request's connection. If the client disconnects, the block exits without an error."""
+    async with hijack(request, content_type(request, tty) if "Upgrade" in request.headers else RAW) as streams:
         with suppress(ConnectionError):
-            yield Bare(*ends, tty)
+            yield Bare(*streams, tty)
 
 
 class Messages:
-    """A WebSocket. Its messages have no headers, so stdout and stderr are one."""
+    """A WebSocket connection. Messages have no stream header, so stdout and stderr are merged."""
 
     def __init__(self, socket: web.WebSocketResponse) -> None:
         self._socket = socket

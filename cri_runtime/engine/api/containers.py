@@ -57,32 +57,34 @@ async def list_containers(request: web.Request) -> web.Response:
     views.check_filters(filters)
     is_all = flag(request, "all") or limit > 0 or any(name in filters for name in ("status", "before", "since"))
     image_ids = await _descendants(engine, filters) if "ancestor" in filters else []
-    chosen = [each for each in engine.containers.all() if is_all or each.is_running or each.is_restarting]
-    rows = [(each, views.listed(each, engine.networks.settings(each))) for each in chosen]
+    containers = [
+        container for container in engine.containers.all() if is_all or container.is_running or container.is_restarting
+    ]
+    rows = [(container, views.listed(container, engine.networks.settings(container))) for container in containers]
     rows = [pair for pair in rows if views.is_wanted(*pair, filters, engine.containers.find, image_ids)]
     rows = rows[:limit] if limit > 0 else rows
-    return answer([row | await sizes(engine, each) if flag(request, "size") else row for each, row in rows])
+    return answer([row | await sizes(engine, container) if flag(request, "size") else row for container, row in rows])
 
 
 async def _descendants(engine: Engine, filters: Filters) -> list[str]:
-    """The images of containers that are, or were built on, an image of the filter ``ancestor``."""
+    """Return the IDs of container images that match the ``ancestor`` filter or were built on a match."""
     layers: dict[str, list[str]] = {}
-    for name in {*filters.get("ancestor"), *(each.image_id for each in engine.containers.all())}:
+    for name in {*filters.get("ancestor"), *(container.image_id for container in engine.containers.all())}:
         with suppress(CallFailed):
             image = await engine.images.Inspect(images_pb2.InspectRequest(image=name))
             layers[name] = json.loads(image.config)["rootfs"]["diff_ids"]
     bases = [layers[name] for name in filters.get("ancestor") if name in layers]
-    return [name for name, own in layers.items() if any(own[: len(base)] == base for base in bases)]
+    return [name for name, image_layers in layers.items() if any(image_layers[: len(base)] == base for base in bases)]
 
 
 async def sizes(engine: Engine, container: Container) -> Document:
-    """SizeRw, the bytes that a container has written, and SizeRootFs, those with its image."""
-    own = image = 0
+    """Return SizeRw (the size of the writable layer) and SizeRootFs (that plus the size of the image)."""
+    layer_bytes = image = 0
     with suppress(CallFailed):  # the container or the image is gone
         usage = await engine.cri.ContainerStats(cri.ContainerStatsRequest(container_id=container.cri_id))
-        own = usage.stats.writable_layer.used_bytes.value
+        layer_bytes = usage.stats.writable_layer.used_bytes.value
         image = (await engine.images.Inspect(images_pb2.InspectRequest(image=container.image_id))).image.size_bytes
-    return {"SizeRw": own, "SizeRootFs": own + image}
+    return {"SizeRw": layer_bytes, "SizeRootFs": layer_bytes + image}
 
 
 @routes.get("/containers/{name}/json")
@@ -151,7 +153,7 @@ async def update(request: web.Request) -> web.Response:
 
 @routes.post("/containers/{name}/wait")
 async def wait(request: web.Request) -> web.StreamResponse:
-    """The headers go out at once: they tell the client that it may start the container."""
+    """Wait for a condition. The headers are sent immediately: they signal that the client may start the container."""
     container, condition = container_of(request), request.query.get("condition") or "not-running"
     if condition not in ("not-running", "next-exit", "removed"):
         raise BadRequest(f'invalid condition: "{condition}"')
@@ -179,10 +181,10 @@ async def prune(request: web.Request) -> web.Response:
     engine, filters = engine_of(request), filters_of(request, ("label", "label!", "until"))
     removed, freed, until = [], 0, filters.until()
     for container in engine.containers.all():
-        is_meant = container.created_ns < until and filters.has_labels(container.labels)
-        if is_meant and not container.is_running:
+        is_selected = container.created_ns < until and filters.has_labels(container.labels)
+        if is_selected and not container.is_running:
             size = (await sizes(engine, container))["SizeRw"]
-            with suppress(Conflict, NotFound):  # it is restarting, or another client has been faster
+            with suppress(Conflict, NotFound):  # it is restarting, or another client removed it first
                 await engine.containers.remove(container)
                 removed.append(container.id)
                 freed += size
@@ -192,7 +194,7 @@ async def prune(request: web.Request) -> web.Response:
 
 @routes.post("/knarr/shutdown")
 async def shut_down(request: web.Request) -> web.Response:
-    """Not Docker's: ``ctl down`` calls it before it stops the runtime. ``t`` limits the grace periods."""
+    """A knarr extension that ``ctl down`` calls before it stops the runtime. ``t`` limits the grace periods."""
     containers = engine_of(request).containers
     await containers.shut_down(number(request, "t") or 0)
     return answer({"Containers": len(containers.all())})

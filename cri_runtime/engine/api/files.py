@@ -1,4 +1,4 @@
-"""A container's files: archive, changes, export."""
+"""The routes for a container's filesystem: archive, changes and export."""
 
 import base64
 import json
@@ -16,7 +16,7 @@ routes = web.RouteTableDef()
 
 @routes.get("/containers/{name}/archive")
 async def get_archive(request: web.Request) -> web.StreamResponse:
-    """Send a path as an archive; for HEAD only its description."""
+    """Send a path as a tar archive. For HEAD, send only its metadata."""
     container, path = container_of(request), request.query.get("path", "")
     async with engine_of(request).streams.files.root_of(container) as root:
         stat = stat_of(container, root, path)
@@ -30,7 +30,7 @@ async def get_archive(request: web.Request) -> web.StreamResponse:
 
 @routes.put("/containers/{name}/archive")
 async def put_archive(request: web.Request) -> web.Response:
-    """Unpack an archive. It is received first, so that half an archive changes nothing."""
+    """Extract an archive. It is received in full first, so an interrupted upload changes nothing."""
     container, path = container_of(request), request.query.get("path", "")
     with tempfile.TemporaryFile(dir=container.folder) as archive:
         async for chunk in request.content.iter_any():
@@ -53,7 +53,7 @@ async def export(request: web.Request) -> web.StreamResponse:
 
 @routes.get("/containers/{name}/changes")
 async def changes(request: web.Request) -> web.Response:
-    """List what the container has changed in its image."""
+    """List the container's filesystem changes relative to its image."""
     return answer(await engine_of(request).streams.files.changes(container_of(request)) or None)
 
 

@@ -34,7 +34,7 @@ COMMITTED = (
     *("User", "Env", "Entrypoint", "Cmd", "WorkingDir", "StopSignal", "Volumes", "ExposedPorts", "Labels", "Shell"),
     *("Healthcheck", "OnBuild"),
 )
-"""The fields of a Config that an image has."""
+"""The fields of a container's Config that are stored in an image."""
 
 
 @routes.get("/images/json")
@@ -53,9 +53,9 @@ async def _search(request: web.Request) -> web.Response:
 @routes.get("/images/get")
 @routes.get("/images/{name:.+}/get")
 async def _save(request: web.Request) -> web.StreamResponse:
-    wanted = [request.match_info["name"]] if "name" in request.match_info else request.query.getall("names", [])
+    requested = [request.match_info["name"]] if "name" in request.match_info else request.query.getall("names", [])
     response = web.StreamResponse(headers={"Content-Type": "application/x-tar"})
-    async for data in creating.save(engine_of(request), [await _checked(request, name) for name in wanted]):
+    async for data in creating.save(engine_of(request), [await _require_platform(request, name) for name in requested]):
         await response.prepare(request)
         await response.write(data)
     return response
@@ -63,13 +63,15 @@ async def _save(request: web.Request) -> web.StreamResponse:
 
 @routes.get("/images/{name:.+}/json")
 async def _inspect(request: web.Request) -> web.Response:
-    name = await _checked(request, request.match_info["name"])
+    name = await _require_platform(request, request.match_info["name"])
     return answer(await listing.document(engine_of(request), name, version_of(request)))
 
 
 @routes.get("/images/{name:.+}/history")
 async def _history(request: web.Request) -> web.Response:
-    return answer(await listing.history(engine_of(request), await _checked(request, request.match_info["name"])))
+    return answer(
+        await listing.history(engine_of(request), await _require_platform(request, request.match_info["name"]))
+    )
 
 
 @routes.post("/images/{name:.+}/tag")
@@ -81,7 +83,7 @@ async def _tag(request: web.Request) -> web.Response:
 
 @routes.delete("/images/{name:.+}")
 async def _remove(request: web.Request) -> web.Response:
-    name = await _checked(request, request.match_info["name"], "platforms")
+    name = await _require_platform(request, request.match_info["name"], "platforms")
     return answer(await names.remove(engine_of(request), name, flag(request, "force")))
 
 
@@ -98,7 +100,7 @@ async def _create(request: web.Request) -> web.StreamResponse:
         reference = names.reference_of(query["fromImage"], query.get("tag", ""))
         return await _progress(request, registries.pull(engine, reference, platform, _login(request)))
     if not (source := query.get("fromSrc")):
-        raise BadRequest("name an image to pull in fromImage, or an archive to import in fromSrc")
+        raise BadRequest("specify an image to pull in fromImage, or an archive to import in fromSrc")
     url = "" if source == "-" else source if "://" in source else f"http://{source}"
     start = pb.ImportStart(image=_new_image(request, "message"), platform=platform, url=url)
     lines = Lines(request)
@@ -111,7 +113,7 @@ async def _push(request: web.Request) -> web.StreamResponse:
     reference = names.reference_of(request.match_info["name"], request.query.get("tag", ""))
     if reference.digest:
         raise BadRequest("cannot push a digest reference")
-    await _checked(request, str(reference))
+    await _require_platform(request, str(reference))
     return await _progress(request, registries.push(engine_of(request), reference, _login(request)))
 
 
@@ -142,8 +144,8 @@ async def _distribution(request: web.Request) -> web.Response:
     return answer(await registries.distribution(engine_of(request), reference, _login(request)))
 
 
-async def _checked(request: web.Request, name: str, parameter: str = "platform") -> str:
-    """``name``, if its image is for the platforms that the request asks for."""
+async def _require_platform(request: web.Request, name: str, parameter: str = "platform") -> str:
+    """Return ``name`` after checking that the image matches the requested platforms."""
     for platform in filter(None, request.query.getall(parameter, [])):
         await listing.require_platform(engine_of(request), name, platform)
     return name
@@ -166,8 +168,10 @@ def _body(request: web.Request) -> AsyncIterator[bytes]:
 
 
 async def _progress(request: web.Request, work: AsyncIterator[dict[str, Any]], is_streamed: bool = False) -> Lines:
-    """Send the lines of ``work``. A failure is the last line; before the first line it is the status instead, unless
-    ``is_streamed``. The request's warnings precede the first line."""
+    """Stream the JSON lines of ``work``, preceded by the request's warnings.
+
+    An error is sent as the last line. Before the first line it sets the HTTP status instead, unless ``is_streamed``.
+    """
     lines = Lines(request)
     try:
         async for line in work:

@@ -1,4 +1,4 @@
-"""The routes of networks."""
+"""The ``/networks`` routes."""
 
 from aiohttp import web
 
@@ -36,18 +36,18 @@ async def list_networks(request: web.Request) -> web.Response:
     for kind in set(filters.get("type")) - {"builtin", "custom"}:
         raise BadRequest(f"invalid filter: 'type'='{kind}'")
     is_dangling = filters.flag("dangling")
-    chosen = [
-        each
-        for each in networks.catalog.all()
-        if filters.finds("name", each.name)
-        and filters.finds("id", each.id)
-        and filters.has_labels(each.labels)
-        and filters.matches("driver", each.driver)
+    selected = [
+        network
+        for network in networks.catalog.all()
+        if filters.finds("name", network.name)
+        and filters.finds("id", network.id)
+        and filters.has_labels(network.labels)
+        and filters.matches("driver", network.driver)
         and filters.matches("scope", "local")
-        and filters.matches("type", "builtin" if each.is_predefined else "custom")
-        and is_dangling in (None, networks.is_dangling(each))
+        and filters.matches("type", "builtin" if network.is_predefined else "custom")
+        and is_dangling in (None, networks.is_dangling(network))
     ]
-    return answer([_document(each, networks if version_of(request) < (1, 28) else None) for each in chosen])
+    return answer([_document(network, networks if version_of(request) < (1, 28) else None) for network in selected])
 
 
 @routes.post("/networks/create")
@@ -112,18 +112,18 @@ async def remove_link(request: web.Request) -> web.Response:
 
 
 def _document(network: Network, networks: Networks | None) -> Document:
-    """Docker's Network; with its containers if ``networks`` is given."""
+    """Return Docker's Network object. It includes the containers if ``networks`` is set."""
     containers = {}
     for member in networks.members(network) if networks else ():
         container = member.container
-        shown = endpoints.shown(container, container.endpoints[network.name], network, member.ips(network))
+        endpoint = endpoints.shown(container, container.endpoints[network.name], network, member.ips(network))
         containers[container.id] = {
             "Name": container.name,
-            "EndpointID": shown["EndpointID"],
-            "MacAddress": shown["MacAddress"],
-            "IPv4Address": shown["IPAddress"] and f"{shown['IPAddress']}/{shown['IPPrefixLen']}",
-            "IPv6Address": shown["GlobalIPv6Address"]
-            and f"{shown['GlobalIPv6Address']}/{shown['GlobalIPv6PrefixLen']}",
+            "EndpointID": endpoint["EndpointID"],
+            "MacAddress": endpoint["MacAddress"],
+            "IPv4Address": endpoint["IPAddress"] and f"{endpoint['IPAddress']}/{endpoint['IPPrefixLen']}",
+            "IPv6Address": endpoint["GlobalIPv6Address"]
+            and f"{endpoint['GlobalIPv6Address']}/{endpoint['GlobalIPv6PrefixLen']}",
         }
     return {
         "Name": network.name,

@@ -56,7 +56,7 @@ SUPPORTED = {
 }
 """The parameters that a route's handler implements or refuses."""
 NO_ACTION = {
-    "POST /containers/{name}/start": "detachKeys",  # the attach request has them, too
+    "POST /containers/{name}/start": "detachKeys",  # the attach request also carries them
     "DELETE /containers/{name}/{alias}": "link force v",
     "GET /images/json": "all digests manifests",  # no intermediate images; digests are always listed; one platform
     "GET /images/{name}/json": "manifests",
@@ -65,7 +65,7 @@ NO_ACTION = {
     "POST /build": "rm forcerm",  # no intermediate containers remain
     "GET /networks/{name}": "verbose",  # it lists the services of a swarm
 }
-"""The parameters that request what the engine does anyway."""
+"""The parameters that request the engine's default behavior."""
 _UNSET = ("", "0", "false", "null", "[]", "{}", "default")
 
 

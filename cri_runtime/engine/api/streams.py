@@ -1,4 +1,4 @@
-"""The streams of containers and commands: attach, exec, resize, logs, stats, top."""
+"""The streaming routes of containers and exec instances: attach, exec, resize, logs, stats and top."""
 
 from contextlib import aclosing, suppress
 from typing import Any
@@ -23,11 +23,11 @@ EXEC_START = {"Detach": bool, "Tty": bool, "ConsoleSize": [int]}
 
 @routes.post("/containers/{name}/attach")
 async def attach(request: web.Request) -> web.StreamResponse:
-    """Join a client to a container, which may not have started yet."""
+    """Attach a client to a container, which may not have started yet."""
     await request.read()
     container = container_of(request)
     async with (
-        engine_of(request).streams.attached(container, _attach_of(request, default=False)) as serve,
+        engine_of(request).streams.attached(container, _parse_attach_options(request, default=False)) as serve,
         bare(request, container.config["Tty"]) as client,
     ):
         await serve(client)
@@ -36,9 +36,11 @@ async def attach(request: web.Request) -> web.StreamResponse:
 
 @routes.get("/containers/{name}/attach/ws")
 async def attach_by_websocket(request: web.Request) -> web.StreamResponse:
-    """Like attach. A stream that the client does not name is attached."""
+    """Attach over a WebSocket. Streams that the request does not mention are attached by default."""
     socket = web.WebSocketResponse(compress=False)
-    async with engine_of(request).streams.attached(container_of(request), _attach_of(request, default=True)) as serve:
+    async with engine_of(request).streams.attached(
+        container_of(request), _parse_attach_options(request, default=True)
+    ) as serve:
         await socket.prepare(request)
         with suppress(ConnectionError):
             await serve(Messages(socket))
@@ -46,7 +48,7 @@ async def attach_by_websocket(request: web.Request) -> web.StreamResponse:
     return socket
 
 
-def _attach_of(request: web.Request, default: bool) -> Attach:
+def _parse_attach_options(request: web.Request, default: bool) -> Attach:
     keys = parse_keys(request.query.get("detachKeys", ""))
     stdin = flag(request, "stdin", default)
     return Attach(_outputs(request, default), stdin, keys, flag(request, "logs"), flag(request, "stream"))
@@ -72,18 +74,18 @@ def _size_of(request: web.Request) -> tuple[int, int]:
 
 @routes.post("/containers/{name}/exec")
 async def create_exec(request: web.Request) -> web.Response:
-    """Register a command."""
+    """Create an exec instance."""
     config = await body_of(request, execs.CONFIG)
     return answer({"Id": engine_of(request).streams.execs.create(container_of(request), config).id}, 201)
 
 
 @routes.post("/exec/{id}/start")
 async def start_exec(request: web.Request) -> web.StreamResponse:
-    """Run a command, with the client attached or not."""
-    how, commands = await body_of(request, EXEC_START), engine_of(request).streams.execs
+    """Start an exec instance, attached or detached."""
+    options, commands = await body_of(request, EXEC_START), engine_of(request).streams.execs
     command = _exec_of(request)
-    command.config["ConsoleSize"] = how["ConsoleSize"] or command.config["ConsoleSize"]
-    if how["Detach"]:
+    command.config["ConsoleSize"] = options["ConsoleSize"] or command.config["ConsoleSize"]
+    if options["Detach"]:
         commands.start(command, None)
         await command.begun.wait()
         if command.failure:
@@ -91,7 +93,7 @@ async def start_exec(request: web.Request) -> web.StreamResponse:
         return web.Response()
     commands.start(command, tap := Tap(command.streams))
     try:
-        async with bare(request, how["Tty"]) as client:
+        async with bare(request, options["Tty"]) as client:
             await commands.serve(command, tap, client)
     finally:
         tap.end()
@@ -100,14 +102,14 @@ async def start_exec(request: web.Request) -> web.StreamResponse:
 
 @routes.post("/exec/{id}/resize")
 async def resize_exec(request: web.Request) -> web.Response:
-    """Set the size of a command's terminal."""
+    """Set the size of an exec instance's terminal."""
     await _exec_of(request).resize(*_size_of(request))
     return web.Response()
 
 
 @routes.get("/exec/{id}/json")
 async def inspect_exec(request: web.Request) -> web.Response:
-    """Describe a command."""
+    """Inspect an exec instance."""
     return answer(_exec_of(request).document())
 
 
@@ -147,17 +149,17 @@ def _wanted(request: web.Request, container: Container) -> Wanted:
 
 @routes.get("/containers/{name}/stats")
 async def stats(request: web.Request) -> web.StreamResponse:
-    """Send a container's resource usage each second, or once. Unless it is one-shot, once takes two samples."""
-    container, stream, at_once = container_of(request), flag(request, "stream", True), flag(request, "one-shot")
-    if stream and at_once:
+    """Send a container's resource usage every second, or once. A single response takes two samples unless one-shot."""
+    container, stream, one_shot = container_of(request), flag(request, "stream", True), flag(request, "one-shot")
+    if stream and one_shot:
         raise BadRequest("cannot have stream=true and one-shot=true")
     async with aclosing(engine_of(request).streams.stats_of(container)) as samples:
         if not stream:
             first: Any = await anext(samples)
-            return answer(await anext(samples, first) if container.is_running and not at_once else first)
+            return answer(await anext(samples, first) if container.is_running and not one_shot else first)
         lines = Lines(request)
-        async for each in samples:
-            await lines.send(each)
+        async for sample in samples:
+            await lines.send(sample)
     return lines
 
 

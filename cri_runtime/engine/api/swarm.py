@@ -1,4 +1,4 @@
-"""Swarm mode and plugins: the answers of a Docker daemon that is in no swarm and has no plugins."""
+"""Swarm mode and plugins: the responses of a Docker daemon that is not in a swarm and has no plugins."""
 
 from aiohttp import web
 

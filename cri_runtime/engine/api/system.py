@@ -29,17 +29,17 @@ from protos.cri import runtime_pb2 as cri
 routes = web.RouteTableDef()
 
 DOCKER_VERSION = "28.3.0+knarr"
-"""The release of Docker that brought the API version NEWEST. Clients compare this number to choose their features."""
+"""The Docker release that introduced API version NEWEST. Clients compare this number to enable features."""
 _KINDS = ("image", "container", "volume", "build-cache")
 
 
 @routes.get("/version")
 async def _version(request: web.Request) -> web.Response:
-    own = release()
+    knarr_version = release()
     details = {
         "ApiVersion": NEWEST,
         "MinAPIVersion": OLDEST,
-        "GitCommit": own.partition("+")[2],
+        "GitCommit": knarr_version.partition("+")[2],
         "GoVersion": f"python{platform.python_version()}",
         "Os": "linux",
         "Arch": Platform.host().architecture,
@@ -47,7 +47,7 @@ async def _version(request: web.Request) -> web.Response:
     }
     components = [
         {"Name": "Engine", "Version": DOCKER_VERSION, "Details": {**details, "Experimental": "false"}},
-        {"Name": "knarr", "Version": own},
+        {"Name": "knarr", "Version": knarr_version},
     ]
     return answer({"Platform": {"Name": "knarr"}, "Components": components, "Version": DOCKER_VERSION, **details})
 
@@ -55,7 +55,7 @@ async def _version(request: web.Request) -> web.Response:
 @routes.get("/info")
 async def _info(request: web.Request) -> web.Response:
     engine = engine_of(request)
-    states = Counter(each.state.status for each in engine.containers.all())
+    states = Counter(container.state.status for container in engine.containers.all())
     running = states["running"] + states["restarting"]
     images = (await engine.runtime.cri_images.ListImages(cri.ListImagesRequest())).images
     hub = {"Name": "docker.io", "Mirrors": [], "Secure": True, "Official": True}
@@ -81,7 +81,7 @@ async def _info(request: web.Request) -> web.Response:
             "Swarm": {**swarm, "RemoteManagers": None},
             "LiveRestoreEnabled": True,
             "SecurityOptions": ["name=seccomp,profile=builtin", *(["name=rootless"] if RIGHTS.is_confined else [])],
-            "CDISpecDirs": [each for each in engine.runtime.config.get("cdi_spec_dirs", "").split(",") if each],
+            "CDISpecDirs": [path for path in engine.runtime.config.get("cdi_spec_dirs", "").split(",") if path],
             "Debug": False,
             "ExperimentalBuild": False,
             "Labels": [],
@@ -111,7 +111,7 @@ def _machine() -> dict[str, Any]:
 
 
 def _limits() -> dict[str, Any]:
-    """Which limits containers can have. Without cgroups the runtime still watches their memory."""
+    """Report which resource limits are supported. Without cgroups, the runtime still monitors memory usage."""
     kind = detect().version
     limits = ("SwapLimit", "CpuCfsPeriod", "CpuCfsQuota", "CPUShares", "CPUSet", "PidsLimit")
     return {
@@ -137,14 +137,17 @@ async def _disk_usage(request: web.Request) -> web.Response:
         usage["Images"] = await listing.summaries(engine, Filters({}), version_of(request), True, containers=True)
     if "container" in kinds:
         usage["Containers"] = [
-            views.listed(each, engine.networks.settings(each)) | await sizes(engine, each)
-            for each in engine.containers.all()
+            views.listed(container, engine.networks.settings(container)) | await sizes(engine, container)
+            for container in engine.containers.all()
         ]
     if "volume" in kinds:
         volumes = engine.volumes
         usage["Volumes"] = [
-            {**each.document, "UsageData": {"RefCount": len(volumes.users(each.name)), "Size": await each.size_bytes()}}
-            for each in volumes.all()
+            {
+                **volume.document,
+                "UsageData": {"RefCount": len(volumes.users(volume.name)), "Size": await volume.size_bytes()},
+            }
+            for volume in volumes.all()
         ]
     if "build-cache" in kinds:
         usage["BuildCache"] = await _build_cache(engine)

@@ -1,4 +1,4 @@
-"""``/volumes``."""
+"""The ``/volumes`` routes."""
 
 from contextlib import suppress
 
@@ -17,25 +17,25 @@ async def _list(request: web.Request) -> web.Response:
     volumes, filters = engine_of(request).volumes, filters_of(request, ("dangling", "driver", "label", "name"))
     dangling = filters.flag("dangling")
     documents = [
-        each.document
-        for each in volumes.all()
-        if filters.finds("name", each.name)
+        volume.document
+        for volume in volumes.all()
+        if filters.finds("name", volume.name)
         and filters.finds("driver", "local")
-        and filters.has_labels(each.labels)
-        and dangling in (None, not volumes.users(each.name))
+        and filters.has_labels(volume.labels)
+        and dangling in (None, not volumes.users(volume.name))
     ]
     return answer({"Volumes": documents, "Warnings": warnings_of(request) or None})
 
 
 @routes.post("/volumes/create")
 async def _create(request: web.Request) -> web.Response:
-    new = await body_of(request, NEW)
-    if new["ClusterVolumeSpec"]:
+    body = await body_of(request, NEW)
+    if body["ClusterVolumeSpec"]:
         raise Unsupported("ClusterVolumeSpec is not supported: cluster volumes need a swarm")
-    if (driver := new["Driver"]) not in ("", "local"):
-        raise NotFound(f'create {new["Name"]}: error looking up volume plugin {driver}: plugin "{driver}" not found')
+    if (driver := body["Driver"]) not in ("", "local"):
+        raise NotFound(f'create {body["Name"]}: error looking up volume plugin {driver}: plugin "{driver}" not found')
     return answer(
-        engine_of(request).volumes.create(new["Name"], new["Labels"] or {}, new["DriverOpts"] or {}).document, 201
+        engine_of(request).volumes.create(body["Name"], body["Labels"] or {}, body["DriverOpts"] or {}).document, 201
     )
 
 
@@ -56,7 +56,7 @@ async def _prune(request: web.Request) -> web.Response:
     filters = filters_of(request, ("all", "label", "label!"))
     if unreadable := engine_of(request).containers.unreadable:
         raise Conflict(
-            f"cannot tell which volumes are unused, because the container record {unreadable[0]} is unreadable: "
+            f"cannot determine which volumes are unused, because the container record {unreadable[0]} is unreadable: "
             "restore or delete it and restart the runtime, or remove volumes by name"
         )
     names, freed = await engine_of(request).volumes.prune(filters, filters.flag("all") or version_of(request) < (1, 42))

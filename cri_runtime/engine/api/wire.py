@@ -1,4 +1,4 @@
-"""What all handlers share: parameters, bodies, streams of JSON, and connections that leave HTTP."""
+"""HTTP helpers for all handlers: query parameters, request bodies, JSON streams and connection hijacking."""
 
 import asyncio
 import json
@@ -16,7 +16,7 @@ from cri_runtime.engine.shapes import conform, unknown_fields
 from knarr.streams.transport import LosslessProtocol
 
 NEWEST, OLDEST = "1.51", "1.24"
-"""The versions of the API that the engine speaks. Newer clients negotiate down."""
+"""The range of supported API versions. Newer clients negotiate down."""
 ENGINE = web.AppKey("engine", Engine)
 RAW, MULTIPLEXED = "application/vnd.docker.raw-stream", "application/vnd.docker.multiplexed-stream"
 
@@ -27,7 +27,7 @@ def engine_of(request: web.Request) -> Engine:
 
 
 def container_of(request: web.Request) -> Container:
-    """The container that ``{name}`` in the route means. Raises NotFound, BadRequest."""
+    """The container that the route's ``{name}`` refers to. Raises NotFound, BadRequest."""
     return engine_of(request).containers.find(request.match_info["name"])
 
 
@@ -42,23 +42,23 @@ def parse_version(text: str) -> tuple[int, ...]:
 
 
 def flag(request: web.Request, name: str, default: bool = False) -> bool:
-    """A parameter that is true or false."""
+    """Parse a boolean query parameter."""
     if name not in request.query:
         return default
     return request.query[name].strip().lower() not in ("", "0", "no", "false", "none")
 
 
 def number(request: web.Request, name: str) -> int | None:
-    """A parameter that is a whole number; None if it is absent or empty. Raises BadRequest."""
+    """Parse an integer query parameter. Return None if it is absent or empty. Raises BadRequest."""
     text = request.query.get(name)
     try:
         return int(text) if text else None
     except ValueError:
-        raise BadRequest(f'invalid value for {name}: "{text}" is not a whole number') from None
+        raise BadRequest(f'invalid value for {name}: "{text}" is not an integer') from None
 
 
 def filters_of(request: web.Request, allowed: Collection[str]) -> Filters:
-    """The parameter ``filters``. Raises BadRequest."""
+    """Parse the ``filters`` query parameter. Raises BadRequest."""
     return Filters.parse(request.query.get("filters", ""), allowed)
 
 
@@ -72,23 +72,23 @@ def discarded(request: web.Request) -> list[str]:
 
 
 def warnings_of(request: web.Request) -> list[str]:
-    """A warning for each of :func:`discarded`."""
+    """Return a warning for each of :func:`discarded_input`."""
     return [discard_warning(name) for name in dict.fromkeys(discarded(request))]
 
 
 async def body_of(request: web.Request, shape: Any) -> Any:
-    """The request's JSON in a shape of ``shapes.py``. An empty body is null. Raises BadRequest.
+    """Decode the JSON body according to a schema (see ``shapes.py``). An empty body is null. Raises BadRequest.
 
-    The fields that the shape lacks are added to :func:`discarded`.
+    Fields that are not in the schema are added to :func:`discarded_input`.
     """
     try:
-        given = json.loads((await request.read()).strip() or b"null")
-        body = conform(given, shape)
+        document = json.loads((await request.read()).strip() or b"null")
+        body = conform(document, shape)
     except (ValueError, RecursionError) as err:
         raise BadRequest(f"invalid JSON: {err}") from None
     names = discarded(request)
-    names[:] = [name for name in names if name not in (given or ())]  # dockerode repeats the body in the query
-    names += unknown_fields(given, shape)
+    names[:] = [name for name in names if name not in (document or ())]  # dockerode repeats the body in the query
+    names += unknown_fields(document, shape)
     return body
 
 
@@ -107,18 +107,18 @@ def _line(document: Any) -> bytes:
 
 
 class Lines(web.StreamResponse):
-    """A response of JSON lines. Until the first is sent, an error of the handler still becomes the status."""
+    """A stream of JSON lines. Until the first line is sent, an error in the handler still sets the HTTP status."""
 
     def __init__(self, request: web.Request) -> None:
         super().__init__(headers={"Content-Type": "application/json"})
         self._asked = request
 
     async def begin(self) -> None:
-        """Send the headers, unless they are sent."""
+        """Send the headers if they have not been sent yet."""
         await self.prepare(self._asked)
 
     async def send(self, document: Any) -> None:
-        """Send one line, as one chunk: docker-py parses each chunk alone."""
+        """Send one line as one chunk, because docker-py parses each chunk separately."""
         await self.begin()
         await self.write(_line(document))
 
@@ -133,12 +133,12 @@ class Hijacked(web.StreamResponse):
         """Send nothing."""
 
 
-class _Taken(LosslessProtocol):
-    """Reads a connection in the place of aiohttp, which still has to learn of its end."""
+class _HijackedProtocol(LosslessProtocol):
+    """Reads a hijacked connection in place of aiohttp, which must still be notified when it closes."""
 
-    def __init__(self, reader: asyncio.StreamReader, before: asyncio.BaseProtocol) -> None:
+    def __init__(self, reader: asyncio.StreamReader, previous: asyncio.BaseProtocol) -> None:
         super().__init__(reader)
-        self._before = before
+        self._before = previous
 
     def connection_lost(self, exc: Exception | None) -> None:
         super().connection_lost(exc)
@@ -149,17 +149,17 @@ class _Taken(LosslessProtocol):
 async def hijack(
     request: web.Request, content_type: str = RAW
 ) -> AsyncIterator[tuple[asyncio.StreamReader, asyncio.StreamWriter]]:
-    """Answer with 101 if the client asks for an upgrade, else with 200, and yield the bare connection.
+    """Respond with 101 if the client requests an upgrade, otherwise with 200, and yield the raw connection.
 
-    Read the body before. The client may close its half while the other stays open. The connection is closed after the
-    block, and the handler returns ``Hijacked()``.
+    The caller must read the body first. The client may half-close the connection. The connection is closed after the
+    block, and the handler must return ``HijackedResponse()``.
     """
     transport: Any = request.transport
     if transport is None:
-        raise ConnectionResetError("the client has gone")
+        raise ConnectionResetError("the client has disconnected")
     reader = asyncio.StreamReader(1 << 18)
-    protocol = _Taken(reader, request.protocol)
-    reader.feed_data(getattr(request.protocol, "_message_tail", b""))  # what the client has sent ahead
+    protocol = _HijackedProtocol(reader, request.protocol)
+    reader.feed_data(getattr(request.protocol, "_message_tail", b""))  # data that aiohttp has already received
     transport.set_protocol(protocol)
     protocol.connection_made(transport)
     transport.resume_reading()

@@ -1,4 +1,4 @@
-"""What both protocols share: the call of the runtime's builder, and contexts that the engine fetches itself."""
+"""Code shared by both build protocols: calling the runtime's builder, and fetching remote build contexts."""
 
 import asyncio
 import secrets
@@ -35,33 +35,33 @@ def build(engine: Engine, start: pb.BuildStart, context: AsyncIterable[bytes]) -
 
 
 async def chunks_of(file: IO[bytes] | None) -> AsyncIterator[bytes]:
-    """The content of a file, from its beginning; nothing for None."""
+    """Yield the content of a file from its beginning, or nothing for None."""
     if file is not None:
         file.seek(0)
         while chunk := file.read(CHUNK_BYTES):
             yield chunk
-            await asyncio.sleep(0)  # else a whole window of the call is collected in memory
+            await asyncio.sleep(0)  # otherwise a full flow-control window is buffered in memory
 
 
-def new_spool(engine: Engine, opened: ExitStack) -> IO[bytes]:
-    """A file without a name, on the disk of the engine's state, until ``opened`` closes."""
-    return opened.enter_context(tempfile.TemporaryFile(dir=engine.state_dir))
+def new_spool(engine: Engine, stack: ExitStack) -> IO[bytes]:
+    """Create an anonymous temporary file in the state directory. It is closed with ``stack``."""
+    return stack.enter_context(tempfile.TemporaryFile(dir=engine.state_dir))
 
 
-async def spooled(engine: Engine, opened: ExitStack, chunks: AsyncIterable[bytes]) -> IO[bytes]:
-    """A file with a stream's content, until ``opened`` closes."""
-    spool = new_spool(engine, opened)
+async def spooled(engine: Engine, stack: ExitStack, chunks: AsyncIterable[bytes]) -> IO[bytes]:
+    """Write a stream to a temporary file, which is closed with ``stack``."""
+    spool = new_spool(engine, stack)
     async for chunk in chunks:
         spool.write(chunk)
     spool.seek(0)
     return spool
 
 
-async def fetch(engine: Engine, opened: ExitStack, url: str) -> IO[bytes]:
-    """The files of a git repository as a tar archive, or the content of a URL. Raises BadRequest, BuildError."""
+async def fetch(engine: Engine, stack: ExitStack, url: str) -> IO[bytes]:
+    """Download a URL, or clone a git repository as a tar archive. Raises BadRequest, BuildError."""
     if not remote.is_url(url) and not remote.is_repository(url):
-        raise BadRequest(f'unsupported context "{redacted(url)}": name a git repository, or a URL with http or https')
-    spool = new_spool(engine, opened)
+        raise BadRequest(f'unsupported context "{redacted(url)}": specify a git repository or an HTTP or HTTPS URL')
+    spool = new_spool(engine, stack)
 
     def work() -> None:
         with ExitStack() as inner:  # the thread removes its own files, even after the build is cancelled
@@ -76,14 +76,14 @@ async def fetch(engine: Engine, opened: ExitStack, url: str) -> IO[bytes]:
 
 
 def maybe_dockerfile(file: IO[bytes]) -> bytes | None:
-    """The content of a fetched file; None if it is an archive. Anything else is a Dockerfile without a context."""
+    """Return the content of a fetched file, or None for an archive. Any other file is a Dockerfile without context."""
     head = file.read(HEAD_BYTES)
     return None if is_archive(head) else head + file.read(BYTES_MAX)
 
 
 @asynccontextmanager
 async def temporary_tag(engine: Engine) -> AsyncIterator[str]:
-    """A name for an image that the user has not asked for. The image goes with it, unless it was there before."""
+    """Yield a tag for an intermediate image. The image is removed with the tag, unless it existed before."""
     tag = f"build-context:{secrets.token_hex(16)}"
     before = {image.id for image in (await engine.images.List(pb.ListRequest())).images if not image.repo_tags}
 
@@ -95,4 +95,4 @@ async def temporary_tag(engine: Engine) -> AsyncIterator[str]:
     try:
         yield tag
     finally:
-        await to_its_end(remove())  # the client may go away meanwhile
+        await to_its_end(remove())  # the client may disconnect during the removal

@@ -10,21 +10,21 @@ from protos.knarr import images_pb2 as pb
 
 @dataclass(frozen=True)
 class Pruning:
-    """Which entries to remove. Without a limit, all that the other fields select."""
+    """Selects the entries to remove. Without a size limit, all entries that match the filters are removed."""
 
     everything: bool = False
-    """Also the entries whose removal frees nothing."""
+    """Include shared entries, whose removal frees no space."""
     before_s: float = float("inf")
     """Only those that no build has used since then."""
     ids: Collection[str] = ()
     """Only those whose id begins with one of these."""
     types: Collection[str] = ()
     reserved_bytes: int = 0
-    """Remove nothing more when the cache is this small."""
+    """Stop when the cache has shrunk to this size."""
     used_bytes_max: int = 0
-    """Remove until the cache is this small."""
+    """Remove entries until the cache is no larger than this."""
     free_bytes_min: int = 0
-    """Remove until the disk has this much room."""
+    """Remove entries until the disk has this much free space."""
 
     def choose(self, entries: Sequence[pb.CacheEntry], free_bytes: int) -> list[pb.CacheEntry]:
         """Pure: the entries to remove, least recently used first."""
@@ -40,7 +40,7 @@ class Pruning:
         return chosen
 
     def selects(self, entry: pb.CacheEntry) -> bool:
-        """Pure: whether an entry passes the filters, whatever the limits are."""
+        """Pure: whether an entry matches the filters, regardless of the limits."""
         return (
             (self.everything or not entry.is_shared)
             and entry.used_s <= self.before_s

@@ -1,6 +1,6 @@
-"""Docker's classic builder: the runtime's builder with other words.
+"""Docker's classic builder: runs the runtime's builder and formats its output as Docker does.
 
-Clients parse them: "Step 1/3 : ", "Successfully built ID", and the error of a command with its exit code.
+Clients parse this output: "Step 1/3 : ", "Successfully built ID", and the error of a command with its exit code.
 """
 
 from collections.abc import AsyncIterable, Iterator, Sequence
@@ -39,11 +39,11 @@ async def build(
 
     A ``quiet`` build sends only the image's id, or everything if it fails. Raises EngineError, CallFailed, ImageError.
     """
-    held: list[dict[str, Any]] = [{"stream": f"[Warning] {text}\n"} for text in warnings]
+    pending: list[dict[str, Any]] = [{"stream": f"[Warning] {text}\n"} for text in warnings]
     latest, exited = "", None
-    with ExitStack() as opened:
+    with ExitStack() as stack:
         if remote:
-            file = await building.fetch(engine, opened, remote)
+            file = await building.fetch(engine, stack, remote)
             start.dockerfile = building.maybe_dockerfile(file) or b""
             context = building.chunks_of(None if start.dockerfile else file)
         start.hide_ignored = True
@@ -52,11 +52,11 @@ async def build(
                 async for progress in messages:
                     latest = progress.id if progress.status == "running" else latest
                     exited = exited or (progress if progress.status == "exited" else None)
-                    held += ({"stream": text} for text in _texts(progress, latest))
-                    while held and not quiet:
-                        await send(held.pop(0))
+                    pending += ({"stream": text} for text in _texts(progress, latest))
+                    while pending and not quiet:
+                        await send(pending.pop(0))
         except CallFailed as err:
-            for line in held:
+            for line in pending:
                 await send(line)
             if exited:
                 raise CommandFailed(exited) from err
@@ -71,7 +71,7 @@ async def build(
 
 
 def _texts(progress: pb.Progress, latest: str) -> Iterator[str]:
-    """Pure: the output for a message. Stages run in parallel, so a step other than the ``latest`` has its number."""
+    """Pure: format a message. Stages run in parallel, so steps other than ``latest`` are prefixed with their number."""
     mark = "" if progress.id == latest else f"[{progress.id}] "
     match progress.status:
         case "running":

@@ -1,1 +1,1 @@
-"""Containers as Docker has them, each made of pod sandboxes of the runtime. README.md lists the files."""
+"""Docker containers, implemented with pod sandboxes of the runtime. See README.md."""

@@ -1,7 +1,7 @@
-"""Makes, starts and removes the attempts of containers.
+"""Creates, starts and removes the attempts of containers.
 
-CRI starts a container only once. So each start is a new attempt: a pod sandbox with one CRI container in it, which
-takes over the writable layer of the attempt before.
+CRI starts a container only once, so every start is a new attempt: a pod sandbox with one CRI container, which inherits
+the writable layer of the previous attempt.
 """
 
 import asyncio
@@ -33,7 +33,7 @@ from knarr.linux.syncing import sync_tree
 from protos.cri import runtime_pb2 as cri
 
 RESTRICTIONS = {"exec": MS_NOEXEC, "suid": MS_NOSUID, "dev": MS_NODEV}
-"""The flags of a tmpfs, by the option that lifts each."""
+"""The default mount flags of a tmpfs, keyed by the option that clears each flag."""
 
 
 class Attempts:
@@ -41,38 +41,40 @@ class Attempts:
 
     def __init__(self, runtime: Runtime, volumes: Volumes, networks: Networks, program: tuple[str, ...]) -> None:
         self._runtime, self._cri, self.volumes, self.networks = runtime, runtime.cri, volumes, networks
-        self._aftercare = [(extensions.AFTERCARE, json.dumps(program))]
+        self._activation_metadata = [(extensions.AFTERCARE, json.dumps(program))]
 
     async def make_first(self, container: Container) -> None:
-        """Give a new container an attempt, which holds its image and its files.
+        """Create the first attempt of a new container, which holds its image and its files.
 
-        Other containers and the sources of mounts need only be there at the start. The attempt of a container
-        that depends on them is a stand-in without network and mounts.
+        Other containers and mount sources need to exist only when the container starts. If it depends on them, the
+        first attempt is a placeholder without network and mounts.
         """
         host = container.host
         await container.on_disk(make_directory, container.folder, 0o700)
         if not (profile := security_options(host).get("seccomp", "/")).startswith(("/", "builtin", "unconfined")):
             await container.on_disk(replace_file, container.folder / translate.SECCOMP_FILE, profile)
         is_late = self.networks.is_late(container) or host["GroupAdd"] or any(map(container.donor, SHARED_MODES))
-        if is_late or any(each.kind == "volume" for each in container.mounts):
-            await self._create_stand_in(container)
+        if is_late or any(mount.kind == "volume" for mount in container.mounts):
+            await self._create_placeholder(container)
         else:
-            await self._make(container, await self.networks.wiring(container), await self._sources(container), [])
+            await self._make(
+                container, await self.networks.wiring(container), await self._resolve_mounts(container), []
+            )
             container.is_prepared = True
         await self._fill_volumes(container)
 
-    async def _create_stand_in(self, container: Container) -> None:
+    async def _create_placeholder(self, container: Container) -> None:
         await self._make(container, Wiring("host" if container.host["NetworkMode"] == "host" else "none"), [], [])
 
     async def repair(self, container: Container) -> None:
-        """Give a stopped container a new attempt if the runtime cannot read the record or the spec of its last."""
+        """Replace the last attempt of a stopped container if the runtime cannot read its record or spec."""
         if not (container.cri_id and read_spec(self._runtime.container_directory(container.cri_id))):
-            await self._create_stand_in(container)
+            await self._create_placeholder(container)
             await self.hand_over(container)
             await self.release(container)
 
     async def prepare(self, container: Container) -> None:
-        """Give a container that does not run an attempt that can be started, connected to its networks."""
+        """Ensure that a stopped container has a startable attempt that is connected to its networks."""
         if not container.is_prepared:
             await self._renew(container)
         container.is_prepared = False
@@ -82,11 +84,11 @@ class Attempts:
     async def _renew(self, container: Container) -> None:
         groups = _group_ids(container, await self._spec(container.attempts[0]) if container.host["GroupAdd"] else {})
         await self._cri.StopPodSandbox(cri.StopPodSandboxRequest(pod_sandbox_id=container.sandbox_id))
-        await self._make(container, await self._wiring(container), await self._sources(container), groups)
+        await self._make(container, await self._connections(container), await self._resolve_mounts(container), groups)
         await self.hand_over(container)
 
-    async def _wiring(self, container: Container) -> Wiring:
-        """The network of the next attempt, and the namespaces of other containers that it joins."""
+    async def _connections(self, container: Container) -> Wiring:
+        """Return the network of the next attempt, and the namespaces of other containers that it joins."""
         ipc = pid_target = ""
         if name := container.donor("PidMode"):
             pid_target = self.networks.require_running(name, "failed to join PID namespace").cri_id
@@ -100,17 +102,17 @@ class Attempts:
         return replace(await self.networks.wiring(container), ipc=ipc, pid_target=pid_target)
 
     async def hand_over(self, container: Container) -> None:
-        """Leave a container one attempt: the newest that is complete, with the writable layer. Idempotent.
+        """Move the writable layer to the newest complete attempt, and remove all other attempts. Idempotent.
 
-        The layer moves by one rename, which is durable before the old attempt is removed. So it belongs to one attempt
-        whenever the engine is killed or the power is cut.
+        The layer moves with a single rename, which is durable before the old attempt is removed. It therefore always
+        belongs to exactly one attempt, even if the engine is killed or the power fails.
         """
         while len(attempts := container.attempts) > 1:
             if not attempts[0].cri_id:
                 await self._remove(container, attempts[0])
                 continue
-            if holder := attempts[-1].cri_id or container.state.cri_id:
-                directories = map(self._runtime.container_directory, (holder, attempts[0].cri_id))
+            if layer_owner := attempts[-1].cri_id or container.state.cri_id:
+                directories = map(self._runtime.container_directory, (layer_owner, attempts[0].cri_id))
                 await container.on_disk(_move_layer, *directories)
             await self._remove(container, attempts[-1])
 
@@ -118,8 +120,10 @@ class Attempts:
         number = container.attempts[0].number + 1 if container.attempts else 0
         pod = translate.sandbox_config(container, number, wiring)
         config = translate.container_config(container, number, wiring, mounts, groups)
-        made = await self._cri.RunPodSandbox(cri.RunPodSandboxRequest(config=pod), metadata=self._aftercare)
-        attempt = Attempt(number, made.pod_sandbox_id)
+        response = await self._cri.RunPodSandbox(
+            cri.RunPodSandboxRequest(config=pod), metadata=self._activation_metadata
+        )
+        attempt = Attempt(number, response.pod_sandbox_id)
         container.attempts.insert(0, attempt)
         try:
             request = cri.CreateContainerRequest(pod_sandbox_id=attempt.sandbox_id, config=config, sandbox_config=pod)
@@ -129,30 +133,32 @@ class Attempts:
             raise
 
     async def _spec(self, attempt: Attempt) -> dict[str, Any]:
-        """The runtime's spec of an attempt, which names its layers; empty if it has no container."""
+        """Return the runtime's spec of an attempt, which lists its layers; empty if it has no container."""
         return await self._runtime.spec(attempt.cri_id) if attempt.cri_id else {}
 
-    async def _sources(self, container: Container) -> list[Mount]:
-        """A container's mounts, each with a source that exists on the node. Missing directories are made."""
-        (sign := container.folder / "dockerenv").touch()
-        mounts = [Mount("bind", "/.dockerenv", str(sign), readonly=True)]  # by this file programs detect a container
-        for index, each in enumerate(with_shm(container)):
-            if each.kind == "volume":
-                source = part_of_volume(Path(await self.volumes.mount(each.name, container.id)), each.subpath)
-            elif not (source := _tmpfs_place(container, index) if each.kind == "tmpfs" else Path(each.source)).exists():
+    async def _resolve_mounts(self, container: Container) -> list[Mount]:
+        """Return a container's mounts with sources that exist on the node. Missing directories are created."""
+        (marker := container.folder / "dockerenv").touch()
+        mounts = [Mount("bind", "/.dockerenv", str(marker), readonly=True)]  # programs detect containers by this file
+        for index, entry in enumerate(with_shm(container)):
+            if entry.kind == "volume":
+                source = part_of_volume(Path(await self.volumes.mount(entry.name, container.id)), entry.subpath)
+            elif not (
+                source := _tmpfs_path(container, index) if entry.kind == "tmpfs" else Path(entry.source)
+            ).exists():
                 source.mkdir(parents=True)
-            mounts.append(replace(each, source=str(source)))
+            mounts.append(replace(entry, source=str(source)))
         return mounts
 
     async def _fill_volumes(self, container: Container) -> None:
-        """Copy into empty volumes what the image has at their targets."""
-        names = {each.target: each.name for each in container.mounts if each.kind == "volume" and not each.nocopy}
+        """Populate empty volumes with the image's files at their mount points."""
+        names = {mount.target: mount.name for mount in container.mounts if mount.kind == "volume" and not mount.nocopy}
         try:
-            places = [(target, await self.volumes.mount(name, container.id)) for target, name in names.items()]
-            if empty := [(target, place) for target, place in places if not any(Path(place).iterdir())]:
+            paths = [(target, await self.volumes.mount(name, container.id)) for target, name in names.items()]
+            if empty := [(target, path) for target, path in paths if not any(Path(path).iterdir())]:
                 await asyncio.to_thread(fill_volumes, await self._spec(container.attempts[0]), empty)
-                for _, place in empty:
-                    await asyncio.to_thread(sync_tree, Path(place))
+                for _, path in empty:
+                    await asyncio.to_thread(sync_tree, Path(path))
         finally:
             await self._unmount_volumes(container)
 
@@ -164,26 +170,26 @@ class Attempts:
             await self._cri.StartContainer(cri.StartContainerRequest(container_id=container.cri_id), metadata=size)
 
     async def release(self, container: Container) -> None:
-        """Free the addresses, ports and volumes of a container that does not run. Idempotent."""
+        """Release the addresses, ports and volumes of a stopped container. Idempotent."""
         container.is_prepared = False
         await self.networks.detach(container)
         await self._cri.StopPodSandbox(cri.StopPodSandboxRequest(pod_sandbox_id=container.sandbox_id))
         await self._unmount_volumes(container)
 
     async def _unmount_volumes(self, container: Container) -> None:
-        for each in container.mounts:
-            if each.kind == "volume":
-                await self.volumes.unmount(each.name, container.id)
+        for entry in container.mounts:
+            if entry.kind == "volume":
+                await self.volumes.unmount(entry.name, container.id)
 
     async def find_lost(self, container: Container) -> None:
-        """Add to a container's attempts the sandboxes that the runtime has created although the call has failed."""
-        own = cri.PodSandboxFilter(label_selector={translate.ID_LABEL: container.id})
+        """Adopt the sandboxes that the runtime created for a container even though the call failed."""
+        selector = cri.PodSandboxFilter(label_selector={translate.ID_LABEL: container.id})
         known = {attempt.sandbox_id for attempt in container.attempts}
-        sandboxes = (await self._cri.ListPodSandbox(cri.ListPodSandboxRequest(filter=own))).items
+        sandboxes = (await self._cri.ListPodSandbox(cri.ListPodSandboxRequest(filter=selector))).items
         container.attempts += [Attempt(pod.metadata.attempt, pod.id) for pod in sandboxes if pod.id not in known]
 
     async def remove_all(self, container: Container) -> None:
-        """Remove all attempts of a container that does not run."""
+        """Remove all attempts of a stopped container."""
         await self.networks.detach(container)
         for attempt in reversed(list(container.attempts)):
             await self._remove(container, attempt)
@@ -195,7 +201,7 @@ class Attempts:
 
 
 def _end_last_line(log: Path) -> None:
-    """End a line that a power cut has truncated, so that it does not corrupt the next entry."""
+    """Terminate a line that a power failure truncated, so that it does not corrupt the next entry."""
     with suppress(OSError), log.open("r+b") as file:  # it may be missing or empty, or the disk full
         file.seek(-1, os.SEEK_END)
         if file.read(1) != b"\n":
@@ -203,7 +209,7 @@ def _end_last_line(log: Path) -> None:
 
 
 def _move_layer(source: Path, target: Path) -> None:
-    """Move the writable layer between the directories of two CRI containers, unless it has moved. Blocks."""
+    """Move the writable layer between the directories of two CRI containers, unless already done. Blocks."""
     with suppress(FileNotFoundError):
         (source / "upper").rename(target / "upper")  # over an empty directory
     sync_directory(target)
@@ -212,7 +218,7 @@ def _move_layer(source: Path, target: Path) -> None:
 
 
 def _group_ids(container: Container, spec: dict[str, Any]) -> list[int]:
-    """GroupAdd as numbers, since CRI has no names. ``spec`` names the image's layers. Raises BadRequest."""
+    """Resolve GroupAdd to IDs, since CRI accepts no names. ``spec`` lists the image's layers. Raises BadRequest."""
     ids = []
     for name in container.host["GroupAdd"] or ():
         table = "" if translate.is_id(name) else read_from_layers([*map(Path, spec.get("lower", ()))], "etc/group")
@@ -225,17 +231,17 @@ def _group_ids(container: Container, spec: dict[str, Any]) -> list[int]:
 
 
 def part_of_volume(volume: Path, subpath: str) -> Path:
-    """A part of a volume. Containers write its links, so they must not lead out. Raises NotFound, BadRequest."""
-    place = (volume / subpath).resolve()
-    if not place.is_relative_to(volume.resolve()):
+    """Resolve a subpath of a volume. Symlinks written by containers must not escape it. Raises NotFound, BadRequest."""
+    path = (volume / subpath).resolve()
+    if not path.is_relative_to(volume.resolve()):
         raise BadRequest(f"path concatenation escapes the base directory: {subpath}")
-    if not place.exists():
+    if not path.exists():
         raise NotFound(f"cannot access path {volume / subpath}: no such file or directory")
-    return place
+    return path
 
 
 def tmpfs_flags(options: list[str]) -> int:
-    """Pure: the mount flags for the options of a tmpfs. Of two options that contradict each other, the last counts."""
+    """Pure: the mount flags for the options of a tmpfs. If two options conflict, the last one wins."""
     flags = sum(RESTRICTIONS.values())
     for option in options:
         flags &= ~{**RESTRICTIONS, "relatime": MS_NOATIME}.get(option, 0)
@@ -243,26 +249,32 @@ def tmpfs_flags(options: list[str]) -> int:
     return flags
 
 
-def _tmpfs_place(container: Container, index: int) -> Path:
+def _tmpfs_path(container: Container, index: int) -> Path:
     return container.folder / f"tmpfs-{index}"
 
 
 def unmount_tmpfs(directory: Path) -> None:
     """Unmount each tmpfs that an engine left in a container's directory when it was killed during the start."""
-    for place in directory.glob("tmpfs-*"):
+    for path in directory.glob("tmpfs-*"):
         with suppress(OSError):  # nothing is mounted there any more
             while True:
-                umount2(str(place), MNT_DETACH)
+                umount2(str(path), MNT_DETACH)
 
 
 @contextmanager
 def _tmpfs_mounted(container: Container) -> Iterator[None]:
-    """Mount each tmpfs on the node while the container starts. The container binds them, and so keeps them."""
+    """Mount each tmpfs on the node while the container starts. The container's bind mounts then keep them alive."""
     with ExitStack() as stack:
-        for index, each in enumerate(with_shm(container)):
-            if each.kind == "tmpfs":
-                words, place = each.options.split(","), str(_tmpfs_place(container, index))
-                flags = tmpfs_flags(words)
-                mount("tmpfs", place, "tmpfs", flags, ",".join(["mode=1777", *(each for each in words if "=" in each)]))
-                stack.callback(umount2, place, MNT_DETACH)
+        for index, entry in enumerate(with_shm(container)):
+            if entry.kind == "tmpfs":
+                options, path = entry.options.split(","), str(_tmpfs_path(container, index))
+                flags = tmpfs_flags(options)
+                mount(
+                    "tmpfs",
+                    path,
+                    "tmpfs",
+                    flags,
+                    ",".join(["mode=1777", *(option for option in options if "=" in option)]),
+                )
+                stack.callback(umount2, path, MNT_DETACH)
         yield

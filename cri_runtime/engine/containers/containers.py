@@ -1,4 +1,4 @@
-"""The containers of a node: finds, creates and changes them, and keeps their records in line with the runtime."""
+"""The containers of a node: lookup, creation and updates, and reconciling their records with the runtime."""
 
 import asyncio
 import json
@@ -39,28 +39,28 @@ PENDING = "containers.pending"
 
 
 class Containers(Lifecycle):
-    """All operations on containers. ``table`` has them by id, also for the other parts of the engine."""
+    """All operations on containers. ``table`` holds them by ID, and is shared with the engine's other components."""
 
     def __init__(
-        self, runtime: Runtime, folder: Path, table: dict[str, Container], attempts: Attempts, events: Events
+        self, runtime: Runtime, directory: Path, table: dict[str, Container], attempts: Attempts, events: Events
     ) -> None:
-        own = own_socket(runtime.endpoint, folder.parent).stem  # the engines of several runtimes may share a directory
-        super().__init__(runtime, table, attempts, events, Pending(folder.parent / PENDING / own))
-        self._folder = folder
+        engine_id = own_socket(runtime.endpoint, directory.parent).stem  # several engines may share a directory
+        super().__init__(runtime, table, attempts, events, Pending(directory.parent / PENDING / engine_id))
+        self._directory = directory
         self._interrupted: dict[str, Entry] = {}
         self.unreadable: list[str] = []
         """The damaged records of containers that are missing from the table."""
 
     def all(self) -> list[Container]:
         """All containers, newest first."""
-        made = (each for each in self._table.values() if each.attempts)
-        return sorted(made, key=lambda container: -container.created_ns)
+        created = (container for container in self._table.values() if container.attempts)
+        return sorted(created, key=lambda container: -container.created_ns)
 
     def find(self, name: str) -> Container:
-        """The container with this id, this name, or an id that begins so. Raises NotFound, BadRequest."""
+        """Look up a container by ID, name or ID prefix. Raises NotFound, BadRequest."""
         plain = name.removeprefix("/")
         matches = [self._table[name]] if name in self._table else [c for c in self._table.values() if c.name == plain]
-        matches = matches or [each for each in self._table.values() if name and each.id.startswith(name)]
+        matches = matches or [container for container in self._table.values() if name and container.id.startswith(name)]
         if not matches:
             raise NotFound(f"No such container: {name}")
         if len(matches) > 1:
@@ -69,11 +69,15 @@ class Containers(Lifecycle):
 
     @property
     def is_needed(self) -> bool:
-        """Whether containers need an engine. The runtime starts one when a container ends, but a restart should not
-        wait for that."""
-        return self.has_work or any(each.is_running and has_policy(each.host) for each in self._table.values())
+        """Whether the engine must keep running for its containers.
 
-    # --- create and change
+        The runtime starts an engine when a container exits, but an automatic restart should not wait for that.
+        """
+        return self.has_work or any(
+            container.is_running and has_policy(container.host) for container in self._table.values()
+        )
+
+    # --- create and update
 
     @cached_property
     def _cgroup_version(self) -> str:
@@ -82,7 +86,7 @@ class Containers(Lifecycle):
     async def create(
         self, name: str, config: Document, host: Document, endpoints: dict[str, Document], platform: str = ""
     ) -> tuple[Container, list[str]]:
-        """Create a container; returns it, and warnings. Raises EngineError, CallFailed, OSError."""
+        """Create a container, and return it with the warnings. Raises EngineError, CallFailed, OSError."""
         host = settings.with_defaults(host, self._cgroup_version)
         node = self._runtime.config
         host = settings.with_log_defaults(
@@ -100,7 +104,7 @@ class Containers(Lifecycle):
                 f"wanted {platform}, actual: {image.get('os')}/{image.get('architecture')}"
             )
         id = secrets.token_hex(32)
-        container = Container(id, "", time.time_ns(), image_id, config, host, endpoints, [], self._folder / id)
+        container = Container(id, "", time.time_ns(), image_id, config, host, endpoints, [], self._directory / id)
         warnings += self._attempts.networks.check(container)
         if container.joined:
             container.host["NetworkMode"] = f"container:{(other := self.find(container.joined)).id}"
@@ -112,21 +116,21 @@ class Containers(Lifecycle):
         if host["NetworkMode"] == "host" or host["UTSMode"]:
             config = {**config, "Hostname": config["Hostname"] or socket.gethostname()}
         container.config = settings.completed(config, image.get("config") or {}, id)
-        wanted = wanted_mounts(container.config, host, self.find)
+        mounts = wanted_mounts(container.config, host, self.find)
         container.name = name.removeprefix("/") or random_name(self._names(), random.SystemRandom())
         check_name(container.name, self._names())
         self._table[id] = container
-        await to_its_end(self._make(container, wanted))
+        await to_its_end(self._make(container, mounts))
         return container, warnings
 
-    async def _make(self, container: Container, wanted: list[Wanted]) -> None:
-        wanted = [*map(_with_volume_name, wanted)]
-        entry = Entry(anonymous_volumes(request.mount for request in wanted))
+    async def _make(self, container: Container, mounts: list[Wanted]) -> None:
+        mounts = [*map(_with_volume_name, mounts)]
+        entry = Entry(anonymous_volumes(request.mount for request in mounts))
         async with container.lock:
             try:
                 await container.on_disk(self._pending.add, container.id, entry)
-                for each in wanted:
-                    container.mounts.append(await self._with_volume(each))
+                for mount_request in mounts:
+                    container.mounts.append(await self._ensure_volume(mount_request))
                 await self._attempts.make_first(container)
                 await container.on_disk(self._pending.commit, container.id)
             except BaseException:
@@ -136,11 +140,11 @@ class Containers(Lifecycle):
                 raise
         self.announce(container, "create")
 
-    async def _with_volume(self, wanted: Wanted) -> Mount:
-        if wanted.mount.kind != "volume":
-            return wanted.mount
-        volume = self._attempts.volumes.create(wanted.mount.name, wanted.labels, wanted.options)
-        return replace(wanted.mount, name=volume.name, source=str(volume.data))
+    async def _ensure_volume(self, request: Wanted) -> Mount:
+        if request.mount.kind != "volume":
+            return request.mount
+        volume = self._attempts.volumes.create(request.mount.name, request.labels, request.options)
+        return replace(request.mount, name=volume.name, source=str(volume.data))
 
     async def _image(self, name: str) -> tuple[str, dict[str, Any]]:
         """The id and the OCI config of an image. Raises NotFound, BadRequest, CallFailed."""
@@ -158,21 +162,21 @@ class Containers(Lifecycle):
         return {container.name: container.id for container in self._table.values()}
 
     def rename(self, container: Container, name: str) -> None:
-        """Give a container another name. Its sandbox keeps the old one until the next start."""
-        before, name = container.name, name.removeprefix("/")
-        if name == before:
+        """Rename a container. Its sandbox keeps the old name until the next start."""
+        old_name, name = container.name, name.removeprefix("/")
+        if name == old_name:
             raise BadRequest("Renaming a container with the same name as its current name")
         check_name(name, self._names())
         container.name = name
         try:
             container.save_settings()
         except OSError:
-            container.name = before
+            container.name = old_name
             raise
-        self.announce(container, "rename", oldName=f"/{before}")
+        self.announce(container, "rename", oldName=f"/{old_name}")
 
     async def update(self, container: Container, changes: Document) -> list[str]:
-        """Change limits and restart policy; fields that are zero stay. Returns warnings."""
+        """Update the limits and the restart policy, and return warnings. Fields that are zero are left unchanged."""
         policy = changes.pop("RestartPolicy")
         check_policy(policy)
         changes = {name: value for name, value in changes.items() if value or (name, value) == ("PidsLimit", 0)}
@@ -190,14 +194,14 @@ class Containers(Lifecycle):
                 request = cri.UpdateContainerResourcesRequest(container_id=container.cri_id, linux=limits)
                 await self._runtime.cri.UpdateContainerResources(request)
             if policy["Name"] and not container.is_running and not (container.is_restarting and has_policy(host)):
-                await self._stay_stopped(container)
+                await self._mark_stopped(container)
             container.host = host
             container.save_settings()
         self.announce(container, "update")
         return support.discarded(changes)
 
-    async def _stay_stopped(self, container: Container) -> None:
-        """Keep a new policy from starting a container that does not run."""
+    async def _mark_stopped(self, container: Container) -> None:
+        """Prevent a new restart policy from starting a stopped container."""
         self._forget_restart(container)
         state = container.state
         state.stopped_at = state.stopped_at or time.time_ns()
@@ -211,37 +215,37 @@ class Containers(Lifecycle):
         self.unreadable += self._runtime.config.get("unreadable_records", ())
         self._interrupted = self._pending.load()
         sandboxes = (await self._runtime.cri.ListPodSandbox(cri.ListPodSandboxRequest())).items
-        inside = (await self._runtime.cri.ListContainers(cri.ListContainersRequest())).containers
-        cri_ids = {each.pod_sandbox_id: each.id for each in inside}
-        for sandbox in sorted(filter(is_started_again, sandboxes), key=lambda each: -each.metadata.attempt):
+        cri_containers = (await self._runtime.cri.ListContainers(cri.ListContainersRequest())).containers
+        cri_ids = {container.pod_sandbox_id: container.id for container in cri_containers}
+        for sandbox in sorted(filter(is_started_again, sandboxes), key=lambda sandbox: -sandbox.metadata.attempt):
             id = sandbox.metadata.uid
-            if not (self._folder / id).is_dir():  # it belongs to an engine with another state directory
+            if not (self._directory / id).is_dir():  # it belongs to an engine with another state directory
                 continue
             try:
                 if id not in self._table:
                     row = stored.decode(sandbox.annotations[CONTAINER], f"the record of container {id[:12]}")
-                    self._table[id] = await self._read(row, self._folder / id)
+                    self._table[id] = await self._read(row, self._directory / id)
             except (*stored.DAMAGED, OSError, BadRequest) as err:
-                self.unreadable.append(str(self._folder / id))
+                self.unreadable.append(str(self._directory / id))
                 log.warning("cannot read a container's record", extra={"sandbox": sandbox.id[:13], "cause": repr(err)})
                 continue
             self._table[id].attempts.append(Attempt(sandbox.metadata.attempt, sandbox.id, cri_ids.get(sandbox.id, "")))
 
-    async def _read(self, row: Document, folder: Path) -> Container:
-        if "config" not in row and not (folder / record.SETTINGS).exists():
+    async def _read(self, row: Document, directory: Path) -> Container:
+        if "config" not in row and not (directory / record.SETTINGS).exists():
             image: Document = {}
             with suppress(NotFound):
                 image = (await self._image(row["image_id"]))[1].get("config") or {}
-            takeover.convert(row, image, folder)
-        return record.read(row, folder)
+            takeover.convert(row, image, directory)
+        return record.read(row, directory)
 
     async def converge(self) -> None:
-        """Do what became due while no engine ran."""
+        """Perform the work that became due while no engine was running."""
         for container in list(self._table.values()):
             self.spawn(container, self._converge(container))
         await asyncio.gather(*self._tasks)
         for id, entry in self._interrupted.items():  # those without a sandbox
-            await asyncio.to_thread(remove_directory, self._folder / id)
+            await asyncio.to_thread(remove_directory, self._directory / id)
             await self._finish_removal(id, entry)
 
     async def _converge(self, container: Container) -> None:
@@ -252,26 +256,26 @@ class Containers(Lifecycle):
                     return
                 await container.on_disk(self._pending.commit, container.id)
             await self._attempts.hand_over(container)
-        await self.observe(container, is_news=True)
+        await self.observe(container, is_recovery=True)
         async with container.lock:
             unmount_tmpfs(container.folder)
             if container.id in self._table and not container.is_running:
                 await self._attempts.repair(container)
 
     async def watch(self) -> str:
-        """Observe each container that ends, until the runtime is gone; returns the reason."""
+        """Reconcile each container that exits, until the runtime stops. Return the reason why it stopped."""
         try:
             async for event in self._runtime.cri.GetContainerEvents(cri.GetEventsRequest()):
                 if event.container_event_type in (cri.CONTAINER_STOPPED_EVENT, cri.CONTAINER_DELETED_EVENT):
-                    self._on_end(event.container_id, event.container_event_type == cri.CONTAINER_DELETED_EVENT)
+                    self._on_exit(event.container_id, event.container_event_type == cri.CONTAINER_DELETED_EVENT)
         except CallFailed as err:
             if err.code == "RESOURCE_EXHAUSTED":
-                raise OSError("events of the runtime were lost; the next engine looks at all containers") from err
+                raise OSError("runtime events were lost; the next engine checks all containers") from err
             return f"the runtime is gone: {err.details}"
         return "the runtime has stopped"
 
-    def _on_end(self, id: str, is_removed: bool) -> None:
-        """A CRI container or a sandbox has ended or was removed, by the engine or by another client."""
+    def _on_exit(self, id: str, is_removed: bool) -> None:
+        """Handle the exit or removal of a CRI container or sandbox, whether the engine or another client caused it."""
         for container in self._table.values():
             if id == container.cri_id:
                 self.spawn(container, self.observe(container))
@@ -290,7 +294,7 @@ def _with_volume_name(request: Wanted) -> Wanted:
 
 
 def is_for(image: dict[str, Any], platform: str) -> bool:
-    """Pure: whether an image's config is for ``[OS/]ARCH[/VARIANT]``, or none is asked for."""
-    wanted = platform.split("/") if "/" in platform or platform == "linux" else ["linux", platform]
-    here = (image.get(name, "") for name in ("os", "architecture", "variant"))
-    return all(part in (have, "") or not have for part, have in zip(wanted, here, strict=False))
+    """Pure: whether an image's config matches ``[OS/]ARCH[/VARIANT]``. An empty platform matches every image."""
+    requested = platform.split("/") if "/" in platform or platform == "linux" else ["linux", platform]
+    actual = (image.get(name, "") for name in ("os", "architecture", "variant"))
+    return all(part in (value, "") or not value for part, value in zip(requested, actual, strict=False))

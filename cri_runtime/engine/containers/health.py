@@ -1,6 +1,6 @@
-"""Health checks: runs a container's test again and again, and keeps Docker's State.Health.
+"""Health checks: runs a container's test periodically and maintains Docker's State.Health.
 
-The verdict is saved with the container's state, so the next engine goes on where this one has stopped.
+The health status is saved with the container's state, so the next engine resumes from it.
 """
 
 import asyncio
@@ -36,27 +36,29 @@ class Check:
     @classmethod
     def of(cls, config: Document) -> Self | None:
         """The check of a container's Config; None if it has none."""
-        given = config["Healthcheck"] or {}
-        kind, *words = given.get("Test") or ["NONE"]
-        if kind not in ("CMD", "CMD-SHELL") or not words:
+        healthcheck = config["Healthcheck"] or {}
+        kind, *args = healthcheck.get("Test") or ["NONE"]
+        if kind not in ("CMD", "CMD-SHELL") or not args:
             return None
         shell = (config["Shell"] or ["/bin/sh", "-c"]) if kind == "CMD-SHELL" else []
         return cls(
-            [*shell, *words],
-            given["Interval"] or 30 * SECOND,
-            given["Timeout"] or 30 * SECOND,
-            given["StartPeriod"],
-            given["StartInterval"] or 5 * SECOND,
-            given["Retries"] or 3,
+            [*shell, *args],
+            healthcheck["Interval"] or 30 * SECOND,
+            healthcheck["Timeout"] or 30 * SECOND,
+            healthcheck["StartPeriod"],
+            healthcheck["StartInterval"] or 5 * SECOND,
+            healthcheck["Retries"] or 3,
         )
 
     def pause(self, status: str, age: int) -> int:
-        """The time until the next test, ``age`` after the container's start."""
+        """Return the delay until the next test, at ``age`` after the container's start."""
         return self.start_interval if status == "starting" and age < self.start_period else self.interval
 
     def judge(self, health: Document, result: Document, age: int) -> Document:
-        """State.Health after a test that began ``age`` after the container's start. Failures in the start period do
-        not count until the first success."""
+        """Return State.Health after a test that began ``age`` after the container's start.
+
+        Failures during the start period do not count until the first success.
+        """
         status, streak = health["Status"], health["FailingStreak"]
         if result["ExitCode"] == 0:
             status, streak = "healthy", 0
@@ -67,7 +69,7 @@ class Check:
 
 
 class Health:
-    """The checks of all running containers. It is a :class:`lifecycle.Observer`."""
+    """Runs the health checks of all running containers. Implements :class:`lifecycle.Observer`."""
 
     def __init__(self, containers: Lifecycle, execs: Execs) -> None:
         self._containers, self._execs = containers, execs
@@ -76,15 +78,15 @@ class Health:
 
     @property
     def is_needed(self) -> bool:
-        """Whether a container is checked."""
+        """Whether any container is being monitored."""
         return bool(self._tasks)
 
     async def before_start(self, container: Container) -> None:
-        """The verdict of the last run does not count for this one."""
+        """Discard the health status of the previous run."""
         self._fresh.add(container)
 
     def started(self, container: Container) -> None:
-        """Begin to check a container."""
+        """Start monitoring a container."""
         if check := Check.of(container.config):
             state = container.state
             if container in self._fresh or not state.health:
@@ -93,7 +95,7 @@ class Health:
         self._fresh.discard(container)
 
     async def ended(self, container: Container) -> None:
-        """Stop checking. As in Docker, a container that does not run is unhealthy."""
+        """Stop monitoring. As in Docker, a stopped container is unhealthy."""
         self._fresh.discard(container)
         if task := self._tasks.pop(container, None):
             task.cancel()
@@ -102,41 +104,46 @@ class Health:
             await container.commit_state()
 
     def removed(self, container: Container) -> None:
-        """Nothing is left to do after the container's end."""
+        """Do nothing: monitoring stopped when the container exited."""
 
     async def _watch(self, container: Container, check: Check) -> None:
         state = container.state
-        while before := state.health:
-            await asyncio.sleep(check.pause(before["Status"], time.time_ns() - state.started_at) / SECOND)
-            began = time.time_ns()
+        while previous := state.health:
+            await asyncio.sleep(check.pause(previous["Status"], time.time_ns() - state.started_at) / SECOND)
+            started_at = time.time_ns()
             try:
                 code, output = await self._test(container, check)
             except Conflict:  # it is paused
                 continue
             if container.is_paused:
                 continue
-            result = {"Start": timestamp(began), "End": timestamp(time.time_ns()), "ExitCode": code, "Output": output}
-            state.health = check.judge(before, result, began - state.started_at)
-            if state.health["Status"] != before["Status"]:
+            result = {
+                "Start": timestamp(started_at),
+                "End": timestamp(time.time_ns()),
+                "ExitCode": code,
+                "Output": output,
+            }
+            state.health = check.judge(previous, result, started_at - state.started_at)
+            if state.health["Status"] != previous["Status"]:
                 self._containers.announce(container, f"health_status: {state.health['Status']}")
             await container.commit_state()
 
     async def _test(self, container: Container, check: Check) -> tuple[int, str]:
-        """Run the test once; its exit code, -1 if it has none, and its output. Raises Conflict."""
+        """Run the test once. Return its exit code (-1 if it has none) and its output. Raises Conflict."""
         command = self._execs.create(container, {"Cmd": check.command, "AttachStdout": True, "AttachStderr": True})
-        output, is_late = b"", False
+        output, is_timed_out = b"", False
         task = self._execs.start(command, tap := Tap((STDOUT, STDERR)), stays=False)
         try:
-            await command.begun.wait()  # the timeout is the test's own, not that of a busy node
+            await command.begun.wait()  # startup delays on a busy node do not count toward the timeout
             async with asyncio.timeout(check.timeout / SECOND):
                 async for _, data in tap:
                     output = (output + data)[: OUTPUT_BYTES_MAX + 1]
         except TimeoutError:
-            is_late = True
+            is_timed_out = True
         finally:
             task.cancel()
             self._execs.forget(command)
         text = output[:OUTPUT_BYTES_MAX].decode(errors="replace") + ("..." if len(output) > OUTPUT_BYTES_MAX else "")
-        if is_late:
+        if is_timed_out:
             return -1, f"Health check exceeded timeout ({format_duration(check.timeout)})" + (text and f": {text}")
         return (-1, command.failure) if command.failure or command.exit_code is None else (command.exit_code, text)

@@ -1,7 +1,38 @@
-"""The life of containers: start, signals, pause, end, restart and removal.
+"""The container state machine: start, signals, pause, exit, restart and removal.
 
-The runtime's status is the truth about processes. :meth:`Lifecycle.observe` compares it with the record after each
-event, after each stop, and when the engine starts, so no end depends on an event that arrives.
+The state is ``container.state.status``. A new container is ``created``.
+
+| from | event | to |
+| --- | --- | --- |
+| created, exited, restarting | the user starts it | running |
+| created, exited, restarting | that start fails | created if it has never run, otherwise exited |
+| running | pause | paused |
+| paused | unpause, its stop signal or SIGKILL | running |
+| running, paused | its main process exits | restarting if its restart policy applies, otherwise exited |
+| restarting | the backoff expires | running; if the start fails, the policy is applied again |
+| restarting | stop, its stop signal or SIGKILL, or an update that removes the policy | exited |
+| exited | a new runtime starts, and the restart policy applies | restarting |
+| created, exited | remove | removed |
+| running, paused, restarting | forced remove | exited, then removed |
+| any, with AutoRemove | an exit or a failed start, except the stop within ``docker restart`` | removed |
+| any | another CRI client removes its sandbox | removed |
+
+Clients see the state ``removing`` while ``is_removing`` is set on a container without processes.
+
+Why it is safe:
+
+- **The runtime is the source of truth for processes.** An event only triggers :meth:`Lifecycle.observe`, which
+  compares the runtime's status with the record. That also runs after every stop and at startup, so recording an exit
+  never depends on a single event, and a duplicate event changes nothing.
+- **Transitions of a container are serialized** by its lock, and check the state again once they hold it. A stop
+  releases the lock during the grace period, so that the exit can be recorded. Pause and unpause take no lock: they
+  never yield to the event loop, and a new engine reads the paused state from the cgroup freezer.
+- **Intent is saved before it takes effect.** A stop saves ``stopped_at`` before it sends a signal, so the next engine
+  does not mistake the exit for a crash. A start saves its ports and restart count first. A removal first writes a
+  journal entry (``pending.py``), and the next engine completes it.
+- **Cleanup is idempotent,** and a new engine repeats it for every container that has exited. Restart times are
+  computed from the record, so a scheduled restart survives a crash.
+- **Operations are shielded from cancellation,** so a client that disconnects cannot interrupt a transition.
 """
 
 import asyncio
@@ -46,24 +77,26 @@ STOP_TIMEOUT_S = 10
 
 
 class Observer(Protocol):
-    """A part of the engine that follows containers. The container's lock is held in each call."""
+    """An engine component that is notified of container transitions. The container's lock is held during each call."""
 
     async def before_start(self, container: Container) -> None:
-        """The attempt is prepared, and is started next."""
+        """Called when the attempt is prepared and about to start."""
 
     def started(self, container: Container) -> None:
-        """The container runs: it has just started, or a new engine has found it."""
+        """Called when the container has started, or a new engine has found it running."""
 
     async def ended(self, container: Container) -> None:
-        """The container has ended, or could not start. Its sandbox is stopped next."""
+        """Called when the container has exited or failed to start, before its sandbox is stopped."""
 
     def removed(self, container: Container) -> None:
-        """The container is gone."""
+        """Called when the container has been removed."""
 
 
 class Lifecycle:
-    """Operations on existing containers. Each runs to its end even if its client goes away. All raise EngineError,
-    CallFailed, OSError."""
+    """Operations on existing containers.
+
+    Each runs to completion even if its client disconnects. All raise EngineError, CallFailed, OSError.
+    """
 
     def __init__(
         self, runtime: Runtime, table: dict[str, Container], attempts: Attempts, events: Events, pending: Pending
@@ -73,18 +106,18 @@ class Lifecycle:
         self.observers: list[Observer] = []
         self._waiters: dict[asyncio.Future[None], tuple[Container, str]] = {}
         self._restarts: dict[Container, asyncio.TimerHandle] = {}
-        self._held: set[Container] = set()  # their user restarts them, so their end does not remove them
+        self._held: set[Container] = set()  # in ``docker restart``, so their exit does not trigger AutoRemove
         self._is_closing = False
         self._tasks: set[asyncio.Task[None]] = set()
 
-    def announce(self, container: Container, action: str, at_ns: int = 0, /, **more: str) -> None:
-        """Publish an event of a container."""
-        attributes = {**container.labels, "image": container.config["Image"], "name": container.name, **more}
+    def announce(self, container: Container, action: str, at_ns: int = 0, /, **extra: str) -> None:
+        """Publish a container event."""
+        attributes = {**container.labels, "image": container.config["Image"], "name": container.name, **extra}
         self._events.publish("container", action, container.id, attributes, at_ns)
 
     @asynccontextmanager
     async def changing(self, container: Container) -> AsyncIterator[None]:
-        """Hold a container's lock. Raises NotFound if it was removed meanwhile."""
+        """Hold a container's lock. Raises NotFound if the container was removed while waiting for it."""
         async with container.lock:
             if container.id not in self._table:
                 raise NotFound(f"No such container: {container.id}")
@@ -93,7 +126,7 @@ class Lifecycle:
     # --- start
 
     async def start(self, container: Container) -> None:
-        """Start a container for its user. Raises NotModified if it runs."""
+        """Start a container at the user's request. Raises NotModified if it is already running."""
         await to_its_end(self._start_for_user(container))
 
     async def _start_for_user(self, container: Container) -> None:
@@ -122,7 +155,7 @@ class Lifecycle:
             for observer in self.observers:
                 await observer.before_start(container)
             state.cri_id = container.cri_id
-            await container.commit_state()  # the next engine needs the ports and restarts of a container that runs
+            await container.commit_state()  # the next engine needs the ports and restart count
             await self._attempts.start(container)
         except FAILURES as err:
             text, state.exit_code = start_failure(str(worded(err)), container.command[0])
@@ -141,27 +174,29 @@ class Lifecycle:
         for observer in self.observers:
             observer.started(container)
 
-    # --- end
+    # --- exit
 
-    async def observe(self, container: Container, is_news: bool = False) -> None:
-        """Bring the record in line with the runtime, and do what follows an end. ``is_news``: this engine looks at the
-        container for the first time."""
+    async def observe(self, container: Container, is_recovery: bool = False) -> None:
+        """Update the record from the runtime's status, and handle an exit.
+
+        ``is_recovery`` means that this engine checks the container for the first time.
+        """
         async with container.lock:
-            if container.id not in self._table or not (is_news or container.is_running):
+            if container.id not in self._table or not (is_recovery or container.is_running):
                 return
             state = container.state
             status, info = await self._status(container)
-            if is_news and status.state == cri.CONTAINER_CREATED:
-                await self._attempts.release(container)  # the last engine may have begun a start
+            if is_recovery and status.state == cri.CONTAINER_CREATED:
+                await self._attempts.release(container)  # the previous engine may have begun to start it
                 status, info = await self._status(container)
             if status.state == cri.CONTAINER_RUNNING:
-                if is_news:
+                if is_recovery:
                     self._began(container, status, info)
                     state.status = "paused" if container.cgroup and detect().is_frozen(container.cgroup) else "running"
             elif container.is_running or status.started_at > state.started_at:
                 self._record_end(container, status)
                 await self._after_end(container)
-            elif state.finished_at:  # the last engine may have left work, and the runtime may be a new one
+            elif state.finished_at:  # the previous engine may have left work, and the runtime may have restarted
                 await self._after_end(container)
 
     async def _status(self, container: Container) -> tuple[cri.ContainerStatus, dict[str, Any]]:
@@ -169,7 +204,7 @@ class Lifecycle:
         try:
             if container.cri_id:
                 status, info = await self._runtime.status(container.cri_id)
-                if status.state == cri.CONTAINER_CREATED and container.is_running:  # the start was lost in a power cut
+                if status.state == cri.CONTAINER_CREATED and container.is_running:  # a power failure lost the start
                     status.state, status.exit_code = cri.CONTAINER_EXITED, LOST_CODE
                     status.finished_at = max(self._runtime.started_at - 1, 0)
                 return status, info
@@ -192,26 +227,28 @@ class Lifecycle:
         self.announce(container, "die", state.finished_at, exitCode=str(state.exit_code), execDuration=seconds)
 
     async def _after_end(self, container: Container) -> None:
-        """Release what a container has held, and restart or remove it as it asks. Idempotent."""
+        """Release a container's resources, then restart or remove it according to its settings. Idempotent."""
         state = container.state
-        at = restarts.next_start(container.host["RestartPolicy"], state, self._runtime.started_at)
-        at = None if self._is_closing else at
-        state.status = "restarting" if at is not None else "exited" if state.started_at else "created"
-        is_last = container.host["AutoRemove"] and container not in self._held
-        if not is_last:
+        restart_at = restarts.next_start(container.host["RestartPolicy"], state, self._runtime.started_at)
+        restart_at = None if self._is_closing else restart_at
+        state.status = "restarting" if restart_at is not None else "exited" if state.started_at else "created"
+        should_remove = container.host["AutoRemove"] and container not in self._held
+        if not should_remove:
             await container.commit_state()
         try:
             for observer in self.observers:
                 await observer.ended(container)
-            if not is_last:
+            if not should_remove:
                 await self._attempts.release(container)
         finally:
             self._wake(container, "next-exit", "not-running")
-        if is_last:
+        if should_remove:
             await self._remove(container, with_volumes=True)
-        elif at is not None and container not in self._restarts:
+        elif restart_at is not None and container not in self._restarts:
             later = lambda: self.spawn(container, self._restart(container))  # noqa: E731
-            self._restarts[container] = asyncio.get_running_loop().call_later((at - time.time_ns()) / 1e9, later)
+            self._restarts[container] = asyncio.get_running_loop().call_later(
+                (restart_at - time.time_ns()) / 1e9, later
+            )
 
     async def _restart(self, container: Container) -> None:
         async with container.lock:
@@ -230,37 +267,39 @@ class Lifecycle:
             timer.cancel()
 
     def spawn(self, container: Container, work: Coroutine[Any, Any, None]) -> None:
-        """Do work for a container that no client waits for."""
+        """Run background work for a container, and log its errors."""
 
-        async def logged() -> None:
+        async def run_and_log() -> None:
             try:
                 await work
             except FAILURES as err:
                 log.warning("container failed", extra={"container": container.name, "cause": str(worded(err))})
 
-        task = asyncio.create_task(logged())
+        task = asyncio.create_task(run_and_log())
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
     @property
     def has_work(self) -> bool:
-        """Whether a restart or a clean-up is under way."""
+        """Whether a restart is scheduled or background work is in progress."""
         return bool(self._tasks or self._restarts)
 
     # --- stop and signals
 
     async def stop(self, container: Container, timeout_s: int | None = None, number: int = 0) -> None:
-        """Send the stop signal or ``number``, and SIGKILL after the timeout; a negative one never ends. Raises
-        NotModified if the container neither runs nor is about to."""
+        """Send the stop signal (or ``number``), then SIGKILL after the timeout. A negative timeout never expires.
+
+        Raises NotModified if the container is neither running nor restarting.
+        """
         await to_its_end(self._stop(container, timeout_s, number))
 
     async def shut_down(self, timeout_s_max: int) -> None:
-        """Stop all containers, as a daemon that stops does: their policies start them again with the next runtime."""
+        """Stop all containers, as dockerd does on shutdown. Their restart policies apply when the runtime restarts."""
 
         async def stop(container: Container) -> None:
-            own = _stop_timeout_s(container)
+            timeout_s = _stop_timeout_s(container)
             with suppress(NotModified, NotFound):
-                await self._stop(container, own if 0 <= own < timeout_s_max else timeout_s_max, 0)
+                await self._stop(container, timeout_s if 0 <= timeout_s < timeout_s_max else timeout_s_max, 0)
 
         self._is_closing = True
         await to_its_end(together(*map(stop, list(self._table.values()))))
@@ -270,16 +309,16 @@ class Lifecycle:
             raise NotModified
         timeout_s = _stop_timeout_s(container) if timeout_s is None else timeout_s
         if container.is_running:
-            ended = self.wait(container, "next-exit")
+            exited = self.wait(container, "next-exit")
             await self._signal(container, number or _stop_signal(container))
-            await asyncio.wait([ended], timeout=timeout_s if timeout_s >= 0 else None)
-            ended.cancel()
+            await asyncio.wait([exited], timeout=timeout_s if timeout_s >= 0 else None)
+            exited.cancel()
         await self._kill(container)
         self.announce(container, "stop")
 
     async def _keep_stopped(self, container: Container) -> bool:
-        """Turn off automatic restarts, as its user's stop does. Returns whether it ran or was about to."""
-        async with self.changing(container):  # a start that is under way ends first
+        """Disable automatic restarts, as a manual stop does. Return whether the container was running or restarting."""
+        async with self.changing(container):  # waits for a start in progress
             if not (container.is_running or container.is_restarting):
                 return False
             self._forget_restart(container)
@@ -289,19 +328,19 @@ class Lifecycle:
             return True
 
     async def kill(self, container: Container, number: int = signal.SIGKILL) -> None:
-        """Signal the first process. After SIGKILL the container has ended on return."""
+        """Signal the main process. For SIGKILL, return only after the container has exited."""
         if not (container.is_running or container.is_restarting):
             raise Conflict(f"cannot kill container: {container.name}: container {container.id} is not running")
 
-        async def recorded_and_signaled() -> None:
+        async def record_and_signal() -> None:
             if number in (signal.SIGKILL, _stop_signal(container)):
                 await self._keep_stopped(container)
             await (self._kill(container) if number == signal.SIGKILL else self._signal(container, number))
 
-        await to_its_end(recorded_and_signaled())
+        await to_its_end(record_and_signal())
 
     async def _kill(self, container: Container) -> None:
-        """End all processes, and wait for what follows the end."""
+        """Kill all processes, and wait until the exit has been handled."""
         if container.is_running:
             self.announce(container, "kill", signal=str(signal.SIGKILL.value))
             self._thaw(container)
@@ -309,7 +348,7 @@ class Lifecycle:
         await self.observe(container)
 
     async def _signal(self, container: Container, number: int) -> None:
-        if not container.pid:  # it has ended meanwhile
+        if not container.pid:  # it has exited in the meantime
             return
         with suppress(ProcessLookupError):
             fd = compat.pidfd_open(pid := container.pid)
@@ -323,11 +362,11 @@ class Lifecycle:
             self._thaw(container)
 
     async def restart(self, container: Container, timeout_s: int | None = None, number: int = 0) -> None:
-        """Stop a container if it runs, and start it."""
+        """Stop a container if it is running, then start it."""
         if container.is_running and not self._runtime.started_at:  # such a runtime could stop it, but not start it
             raise Unsupported("the runtime is older than the installed knarr: run 'ctl upgrade', and try again")
 
-        async def both() -> None:
+        async def stop_and_start() -> None:
             self._held.add(container)
             try:
                 with suppress(NotModified):
@@ -338,12 +377,12 @@ class Lifecycle:
                 await self._start_for_user(container)
             self.announce(container, "restart")
 
-        await to_its_end(both())
+        await to_its_end(stop_and_start())
 
     # --- pause
 
     def pause(self, container: Container, frozen: bool) -> None:
-        """Freeze all processes by their cgroup, or let them go on. CRI has no such state: to it the container runs."""
+        """Freeze or thaw the container's cgroup. CRI has no paused state, and reports the container as running."""
         if container.is_restarting:
             raise Conflict(f"Container {container.id} is restarting, wait until the container is running")
         if frozen and not container.is_running:
@@ -357,14 +396,14 @@ class Lifecycle:
         self.announce(container, "pause" if frozen else "unpause")
 
     def _thaw(self, container: Container) -> None:
-        """Let a paused container go on, so that it can end."""
+        """Unpause a paused container so that it can exit."""
         if container.is_paused:
             self.pause(container, False)
 
     # --- wait and remove
 
     def wait(self, container: Container, condition: str) -> asyncio.Future[None]:
-        """A future that is done at ``not-running``, ``next-exit`` or ``removed``. A removal meets all three."""
+        """Return a future for the condition ``not-running``, ``next-exit`` or ``removed``. Removal meets all three."""
         future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._waiters[future] = container, condition
         future.add_done_callback(self._waiters.pop)
@@ -386,16 +425,16 @@ class Lifecycle:
             advice = "paused and must be unpaused first" if container.is_paused else advice
             raise Conflict(f'cannot remove container "{container.name}": container is {advice}')
 
-        async def killed_and_removed() -> None:
+        async def kill_and_remove() -> None:
             await self._keep_stopped(container)
             await self._kill(container)
             async with container.lock:
-                if container.id in self._table:  # else its end has removed it
+                if container.id in self._table:  # otherwise AutoRemove has removed it
                     await self._remove(container, with_volumes)
 
         container.is_removing = True
         try:
-            await to_its_end(killed_and_removed())
+            await to_its_end(kill_and_remove())
         finally:
             container.is_removing = False
 
@@ -440,7 +479,7 @@ def anonymous_volumes(mounts: Iterable[Mount]) -> list[str]:
 
 
 def remove_directory(directory: Path) -> None:
-    """Remove a container's directory, with any mounts that a killed engine has left in it. Blocks."""
+    """Remove a container's directory, including any mounts that a killed engine left in it. Blocks."""
     unmount_tmpfs(directory)
     remove_tree(directory)
 
@@ -450,21 +489,23 @@ def _stop_timeout_s(container: Container) -> int:
 
 
 def _stop_signal(container: Container) -> int:
-    with suppress(BadRequest):  # none, or an image's that is no signal
+    with suppress(BadRequest):  # unset, or the image specifies an invalid signal
         return parse_signal(container.config["StopSignal"])
     return signal.SIGTERM
 
 
 def start_failure(text: str, program: str) -> tuple[str, int]:
-    """Pure: the runtime's reason why a container did not start, with the words by which clients choose their exit
-    code, and that code."""
+    """Pure: convert the runtime's start error to Docker's message and exit code.
+
+    Clients derive their own exit code from the wording of the message.
+    """
     if "working directory" in text:
         return f"{text}: permission denied or no such directory", 126
     if "no such program" in text or "executable file not found" in text:
         return f'{text}: exec: "{program}": executable file not found in $PATH', 127
     if "cannot exec" in text or "exec: " in text:
-        for words, code in (("no such file or directory", 127), ("permission denied", 126), ("is a directory", 126)):
-            if words in text.lower():
-                return f'{text}: exec: "{program}": {words}', code
+        for phrase, code in (("no such file or directory", 127), ("permission denied", 126), ("is a directory", 126)):
+            if phrase in text.lower():
+                return f'{text}: exec: "{program}": {phrase}', code
         return text, 126
     return text, 128

@@ -1,4 +1,4 @@
-"""A container's mounts, from the five places of a request that can name them. Pure, but for a look at bind sources."""
+"""Collects a container's mounts from the five request fields that define them. Pure, except to check bind sources."""
 
 import os
 from collections.abc import Callable, Iterator
@@ -17,7 +17,7 @@ TMPFS_FLAGS = ("rw", "ro", "exec", "noexec", "suid", "nosuid", "dev", "nodev", "
 
 @dataclass(frozen=True)
 class Wanted:
-    """A mount, and how its volume is made if it does not exist. A volume without a name is anonymous."""
+    """A mount, with the settings for creating its volume if necessary. A volume without a name is anonymous."""
 
     mount: Mount
     labels: dict[str, str] = field(default_factory=dict)
@@ -26,14 +26,14 @@ class Wanted:
 
 def wanted_mounts(config: Document, host: Document, find: Callable[[str], Container]) -> list[Wanted]:
     """The mounts of a new container. Raises BadRequest, NotFound, Unsupported."""
-    own = [Wanted(parse_bind(text)) for text in host["Binds"] or ()]
-    own += [_parse_mount(mount) for mount in host["Mounts"] or ()]
-    own += [Wanted(_tmpfs(target, options)) for target, options in (host["Tmpfs"] or {}).items()]
+    explicit = [Wanted(parse_bind(text)) for text in host["Binds"] or ()]
+    explicit += [_parse_mount(mount) for mount in host["Mounts"] or ()]
+    explicit += [Wanted(_tmpfs(target, options)) for target, options in (host["Tmpfs"] or {}).items()]
     by_target: dict[str, Wanted] = {}
-    for each in own:
-        if by_target.setdefault(each.mount.target, each) is not each:
-            raise BadRequest(f"Duplicate mount point: {each.mount.target}")
-    for mount in _inherited(host["VolumesFrom"] or [], find):
+    for candidate in explicit:
+        if by_target.setdefault(candidate.mount.target, candidate) is not candidate:
+            raise BadRequest(f"Duplicate mount point: {candidate.mount.target}")
+    for mount in _volumes_from(host["VolumesFrom"] or [], find):
         by_target.setdefault(mount.target, Wanted(mount))
     for path in sorted(config["Volumes"] or ()):
         target = _target(f"/{path}")  # an image's VOLUME may be relative
@@ -43,7 +43,7 @@ def wanted_mounts(config: Document, host: Document, find: Callable[[str], Contai
     return list(by_target.values())
 
 
-def _inherited(texts: list[str], find: Callable[[str], Container]) -> Iterator[Mount]:
+def _volumes_from(texts: list[str], find: Callable[[str], Container]) -> Iterator[Mount]:
     for text in texts:
         name, _, mode = text.partition(":")
         if not set(filter(None, mode.split(","))) <= {"ro", "rw", "z", "Z"}:
@@ -54,7 +54,7 @@ def _inherited(texts: list[str], find: Callable[[str], Container]) -> Iterator[M
 
 
 def parse_bind(text: str) -> Mount:
-    """``[SOURCE:]TARGET[:MODES]``. SOURCE is a path of the node or the name of a volume. Raises BadRequest."""
+    """Parse ``[SOURCE:]TARGET[:MODES]``. SOURCE is a host path or a volume name. Raises BadRequest."""
     parts = text.split(":")
     if len(parts) > 3 or not all(parts[:2]):
         raise BadRequest(f"invalid volume specification: '{text}'")
@@ -69,19 +69,19 @@ def parse_bind(text: str) -> Mount:
     return replace(mount, kind="bind", source=os.path.normpath(source), options=options, propagation=propagation)
 
 
-def _parse_mount(given: Document) -> Wanted:
-    kind, source, readonly = given["Type"], given["Source"], given["ReadOnly"]
+def _parse_mount(spec: Document) -> Wanted:
+    kind, source, readonly = spec["Type"], spec["Source"], spec["ReadOnly"]
     invalid = f'invalid mount config for type "{kind}": '
     if kind in ("image", "cluster", "npipe"):
         raise Unsupported(f"{invalid}use bind, volume or tmpfs")
     if kind not in ("bind", "volume", "tmpfs"):
         raise BadRequest(f"{invalid}mount type unknown")
-    if not given["Target"]:
+    if not spec["Target"]:
         raise BadRequest(f"{invalid}field Target must not be empty")
     for other in {"bind", "volume", "tmpfs"} - {kind}:
-        if given[name := f"{other.title()}Options"] is not None:
+        if spec[name := f"{other.title()}Options"] is not None:
             raise BadRequest(f"{invalid}field {name} must not be specified")
-    target, options = _target(given["Target"], invalid), given[f"{kind.title()}Options"] or {}
+    target, options = _target(spec["Target"], invalid), spec[f"{kind.title()}Options"] or {}
     if kind == "tmpfs":
         words = ["=".join(pair or ()) for pair in options.get("Options") or ()] + ["ro"] * readonly
         words += [f"size={options['SizeBytes']}"] if options.get("SizeBytes") else []
@@ -116,7 +116,7 @@ def _tmpfs(target: str, options: str) -> Mount:
     for word in words:
         name, equals, _ = word.partition("=")
         if name not in (TMPFS_VALUES if equals else TMPFS_FLAGS):
-            known = ", ".join([*(f"{each}=" for each in TMPFS_VALUES), *TMPFS_FLAGS])
+            known = ", ".join([*(f"{key}=" for key in TMPFS_VALUES), *TMPFS_FLAGS])
             raise BadRequest(f'Invalid tmpfs option "{word}": use {known}')
     return Mount("tmpfs", _target(target), readonly="ro" in words, options=options)
 
@@ -130,9 +130,9 @@ def _target(path: str, context: str = "") -> str:
 
 
 def with_shm(container: Container) -> list[Mount]:
-    """A container's mounts, and a tmpfs for /dev/shm if the pod's own has not the size that it wants."""
+    """Return a container's mounts, plus a tmpfs for /dev/shm if it needs a size other than the pod's default."""
     host, mounts = container.host, container.mounts
     is_shared = host["IpcMode"] not in ("private", "none")
-    if host["ShmSize"] == SHM_BYTES or is_shared or any(each.target == "/dev/shm" for each in mounts):
+    if host["ShmSize"] == SHM_BYTES or is_shared or any(mount.target == "/dev/shm" for mount in mounts):
         return mounts
     return [*mounts, Mount("tmpfs", "/dev/shm", options=f"size={host['ShmSize']}")]

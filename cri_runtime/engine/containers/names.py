@@ -1,4 +1,4 @@
-"""Names of containers. A random one is an adjective and the surname of somebody worth remembering. Pure."""
+"""Container names. A generated name is an adjective and the surname of a notable person. Pure."""
 
 import random
 import re
@@ -29,16 +29,16 @@ wiles wu yalow
 """.split()  # noqa: SIM905
 
 
-def random_name(taken: Collection[str], choose: random.Random) -> str:
-    """A free name, ``adjective_surname``, with a number behind it once names are scarce."""
-    name = f"{choose.choice(ADJECTIVES)}_{choose.choice(PEOPLE)}"
+def random_name(taken: Collection[str], rng: random.Random) -> str:
+    """Generate an unused name of the form ``adjective_surname``, appending digits after a collision."""
+    name = f"{rng.choice(ADJECTIVES)}_{rng.choice(PEOPLE)}"
     while name in taken:
-        name += str(choose.randrange(10))
+        name += str(rng.randrange(10))
     return name
 
 
 def check_name(name: str, taken: Mapping[str, str]) -> None:
-    """Raises BadRequest for an invalid name, Conflict for one that is taken. ``taken`` has ids by name."""
+    """Raise BadRequest for an invalid name, and Conflict for a name in use. ``taken`` maps names to IDs."""
     if not NAME.fullmatch(name):
         raise BadRequest(f"Invalid container name ({name}), only {NAME.pattern[:-1]} are allowed")
     if name in taken:

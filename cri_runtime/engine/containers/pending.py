@@ -6,8 +6,8 @@
 | 2 | create volumes, directory and attempt | remove attempts, directory and volumes |
 | 3 | clear the entry durably, and respond | clear the entry, and respond |
 
-An engine that finds an entry at its start removes the container: that undoes a creation, and completes a removal. It
-removes no other container, however incomplete that looks, since a damaged record looks the same.
+An engine that finds an entry at startup removes the container, which rolls back a creation or completes a removal. It
+removes no other container, even one that looks incomplete, because a container with a damaged record looks the same.
 """
 
 from dataclasses import asdict, dataclass
@@ -20,12 +20,12 @@ from knarr.stored import from_stored
 
 @dataclass(frozen=True)
 class Entry:
-    """What the removal of a container needs to know."""
+    """The information that is needed to remove a container."""
 
     volumes: list[str]
     """The anonymous volumes that are removed with it."""
     started_at: int = 0
-    """Its last start. A later one means that an earlier release, which ignores the journal, has kept using it."""
+    """Its last start. A later start means that an older release, which ignores the journal, has kept using it."""
 
 
 class Pending:
@@ -43,11 +43,11 @@ class Pending:
         replace_file(self._path(id), stored.encode(asdict(entry)), 0o600)
 
     def commit(self, id: str) -> None:
-        """Clear the entry of a container that is complete, and stays."""
+        """Durably clear the entry of a container that is complete and must be kept."""
         remove_durably(self._path(id))
 
     def clear(self, id: str) -> None:
-        """Clear the entry of a container that is gone. It does no harm if a power cut brings the entry back."""
+        """Clear the entry of a removed container. It is harmless if the entry reappears after a power failure."""
         self._path(id).unlink(missing_ok=True)
 
     def load(self) -> dict[str, Entry]:
@@ -56,7 +56,7 @@ class Pending:
         for path in list(self._directory.glob("*")):
             try:
                 if path.suffix != ".json":
-                    raise ValueError("a draft")
+                    raise ValueError("a temporary file")
                 entries[path.stem] = from_stored(Entry, stored.read(path))
             except stored.DAMAGED:
                 path.unlink()

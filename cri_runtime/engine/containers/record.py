@@ -1,8 +1,8 @@
-"""A container: its settings, its state, and the attempts by which the runtime runs it.
+"""The record of a container: its settings, its state, and the attempts in which the runtime runs it.
 
-The settings are in an annotation of each attempt's sandbox, which the runtime keeps durably. ``settings.json`` in the
-container's folder replaces them once they have changed. ``state.json`` has what the runtime does not know.
-Both are replaced durably.
+The settings are stored in an annotation of each attempt's sandbox, which the runtime persists. Once they change,
+``settings.json`` in the container's directory overrides the annotation. ``state.json`` holds the state that the runtime
+does not track. Both files are replaced durably.
 """
 
 import asyncio
@@ -38,13 +38,13 @@ class Port:
 
     @property
     def inside(self) -> str:
-        """``8080/tcp``."""
+        """The container port with its protocol, such as ``8080/tcp``."""
         return f"{self.container_port}/{self.protocol}"
 
 
 @dataclass(frozen=True)
 class Mount:
-    """A mount of the kind bind, volume or tmpfs. ``source`` is the node's path, ``name`` a volume's."""
+    """A bind, volume or tmpfs mount. ``source`` is the path on the node, and ``name`` is the name of a volume."""
 
     kind: str
     target: str
@@ -53,12 +53,12 @@ class Mount:
     name: str = ""
     propagation: str = "rprivate"
     options: str = ""
-    """The options of a tmpfs; for the other kinds what followed the second colon."""
+    """The options of a tmpfs; for the other kinds, the text after the second colon."""
     nocopy: bool = False
-    """Whether a new volume stays empty, rather than begins with what the image has there."""
+    """Whether a new volume stays empty instead of being populated from the image."""
     subpath: str = ""
     is_kept: bool = False
-    """Whether the volume outlives the container in any case, since the user has named it."""
+    """Whether the user named the volume, so that it is never removed with the container."""
 
 
 @dataclass(frozen=True)
@@ -72,7 +72,7 @@ class Attempt:
 
 @dataclass
 class State:
-    """What has become of a container. Times are in nanoseconds."""
+    """The state of a container. Times are in nanoseconds."""
 
     status: str = "created"
     """created, running, paused, restarting or exited."""
@@ -109,14 +109,14 @@ class Container:
     folder: Path
     state: State = field(default_factory=State)
     attempts: list[Attempt] = field(default_factory=list)
-    """Newest first. There are several only while the writable layer moves on."""
+    """Newest first. There are several only while the writable layer is being moved."""
     pid: int = 0
     cgroup: str = ""
     is_prepared: bool = False
-    """Whether the newest attempt can be started as it is."""
+    """Whether the newest attempt is ready to start."""
     is_removing: bool = False
     lock: asyncio.Lock = field(default_factory=asyncio.Lock)
-    """Held while an attempt is made, started, cleaned up or removed."""
+    """Held while an attempt is created, started, cleaned up or removed."""
     saved_state: str = ""
     """The content of its state file."""
 
@@ -127,12 +127,12 @@ class Container:
 
     @property
     def cri_id(self) -> str:
-        """The newest attempt's CRI container; empty if it was never made."""
+        """The newest attempt's CRI container; empty if it was never created."""
         return self.attempts[0].cri_id if self.attempts else ""
 
     @property
     def is_running(self) -> bool:
-        """Whether it has processes, paused ones too."""
+        """Whether it has processes, including paused ones."""
         return self.state.status in ("running", "paused")
 
     @property
@@ -142,7 +142,7 @@ class Container:
 
     @property
     def is_restarting(self) -> bool:
-        """Whether it has ended, and its restart policy will start it again."""
+        """Whether it has exited and its restart policy will start it again."""
         return self.state.status == "restarting"
 
     @property
@@ -167,7 +167,7 @@ class Container:
 
     @property
     def log_path(self) -> Path:
-        """The log of all its starts, in CRI's format."""
+        """The log of all its runs, in CRI's format."""
         return self.folder / LOG_NAME
 
     def encode(self) -> str:
@@ -177,17 +177,16 @@ class Container:
         )
 
     def save_settings(self) -> None:
-        """Make changed settings durable. The next start makes an attempt from them. Raises OSError."""
+        """Save changed settings durably. The next start creates a new attempt from them. Raises OSError."""
         self.is_prepared = False
         replace_file(self.folder / SETTINGS, self.encode(), 0o600, durable=True)
 
     def save_state(self) -> None:
-        """Make the state durable. Blocks. A full disk must not keep a container from ending, so a failure is only
-        logged."""
+        """Save the state durably. Blocks. Errors are only logged: a full disk must not prevent a container's exit."""
         self._submit(self._write_state, stored.encode(asdict(self.state))).result()
 
     async def commit_state(self) -> None:
-        """As :meth:`save_state`, without blocking the event loop."""
+        """Like :meth:`save_state`, but without blocking the event loop."""
         await self.on_disk(self._write_state, stored.encode(asdict(self.state)))
 
     async def on_disk(self, work: Callable[..., None], *args: Any) -> None:
@@ -206,27 +205,27 @@ class Container:
             log.warning("cannot save a container's state", extra={"container": self.name, "cause": str(err)})
 
 
-def read(row: Document, folder: Path) -> Container:
-    """The container with the settings ``row`` of an annotation, and with what its directory has.
+def read(row: Document, directory: Path) -> Container:
+    """Load a container from its directory. ``row`` holds the settings from its sandbox annotation.
 
-    Without readable settings there, it has those of its last start; without a readable state, the runtime's status
-    supplies one. Raises UnsupportedVersion, OSError, and ``stored.DAMAGED`` for ``row``.
+    If the settings file is unreadable, the settings of the last start apply. If the state is unreadable, it is rebuilt
+    from the runtime's status. Raises UnsupportedVersion, OSError, and ``stored.DAMAGED`` for ``row``.
     """
     try:
-        container = _from_settings(stored.read(folder / SETTINGS), folder)
+        container = _from_settings(stored.read(directory / SETTINGS), directory)
     except (FileNotFoundError, *stored.DAMAGED) as err:
         if not isinstance(err, FileNotFoundError):
-            log.warning("ignoring damaged settings", extra={"path": str(folder / SETTINGS), "cause": repr(err)})
-        container = _from_settings(row, folder)
-    with suppress(FileNotFoundError, *stored.DAMAGED):  # an earlier release may have left it empty in a power cut
-        state = stored.read(folder / STATE)
+            log.warning("ignoring damaged settings", extra={"path": str(directory / SETTINGS), "cause": repr(err)})
+        container = _from_settings(row, directory)
+    with suppress(FileNotFoundError, *stored.DAMAGED):  # older releases could leave it empty after a power failure
+        state = stored.read(directory / STATE)
         container.state = from_stored(State, {**state, "ports": [from_stored(Port, port) for port in state["ports"]]})
         container.saved_state = stored.encode(asdict(container.state))
     return container
 
 
-def _from_settings(row: Document, folder: Path) -> Container:
+def _from_settings(row: Document, directory: Path) -> Container:
     mounts = [from_stored(Mount, mount) for mount in row["mounts"]]
     return from_stored(
-        Container, {**{name: row[name] for name in _SETTINGS_FIELDS}, "mounts": mounts, "folder": folder}
+        Container, {**{name: row[name] for name in _SETTINGS_FIELDS}, "mounts": mounts, "folder": directory}
     )

@@ -1,4 +1,4 @@
-"""When a container that has ended is restarted: Docker's restart policies. Pure."""
+"""Docker's restart policies: whether and when an exited container is restarted. Pure."""
 
 from cri_runtime.engine.containers.record import Document, State
 from cri_runtime.engine.errors import BadRequest
@@ -7,9 +7,9 @@ POLICIES = ("no", "always", "on-failure", "unless-stopped")
 DELAY_MIN_MS, DELAY_MAX_MS = 100, 60_000
 """The delay of the first restart, and the maximum. Each further restart waits twice as long as the last."""
 RAN_WELL_S = 10
-"""After a run of so many seconds the delay starts from the beginning."""
+"""A run of this many seconds resets the delay."""
 NEVER = 1 << 62
-"""As the time at which a container was stopped: only its user starts it again."""
+"""A value of ``stopped_at`` that prevents all automatic restarts."""
 
 
 def check_policy(policy: Document) -> None:
@@ -25,12 +25,12 @@ def check_policy(policy: Document) -> None:
 
 
 def has_policy(host: Document) -> bool:
-    """Whether a HostConfig asks for restarts."""
+    """Whether a HostConfig requests automatic restarts."""
     return host["RestartPolicy"]["Name"] not in ("", "no")
 
 
 def next_start(policy: Document, state: State, runtime_started_at: int) -> int | None:
-    """When a container that has ended is to be restarted, in nanoseconds; None: not automatically.
+    """Return the time in nanoseconds at which to restart an exited container, or None for no automatic restart.
 
     A restart of the runtime counts as a restart of Docker's daemon: it restarts what was running, and with ``always``
     also what the user had stopped.
@@ -46,7 +46,7 @@ def next_start(policy: Document, state: State, runtime_started_at: int) -> int |
 
 
 def delay_ms(state: State) -> int:
-    """How long after the container's end the next restart waits."""
+    """Return the delay between the container's exit and its next restart."""
     ran_ns = state.finished_at - state.started_at if state.started_at and not state.error else 0
     if not state.delay_ms or ran_ns >= RAN_WELL_S * 1_000_000_000:
         return DELAY_MIN_MS
@@ -54,5 +54,5 @@ def delay_ms(state: State) -> int:
 
 
 def counted(state: State, runtime_started_at: int) -> tuple[int, int]:
-    """The number of restarts and the last delay, after one more automatic restart."""
+    """Return the restart count and the last delay after one more automatic restart."""
     return (0, 0) if state.finished_at < runtime_started_at else (state.restarts + 1, delay_ms(state))

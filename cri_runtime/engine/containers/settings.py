@@ -1,4 +1,4 @@
-"""Docker's Config and HostConfig: their fields, their rules, and what a container takes from its image. Pure."""
+"""Docker's Config and HostConfig: their schemas, their validation, and the defaults from the image. Pure."""
 
 import json
 import os
@@ -84,12 +84,12 @@ SHARED_MODES = ("PidMode", "IpcMode")
 
 
 def completed(config: Document, image: Document, id: str) -> Document:
-    """A Config with what it leaves open taken from the ``config`` of its OCI image. Raises BadRequest."""
+    """Fill the unset fields of a Config from the ``config`` of its OCI image. Raises BadRequest."""
     image = conform(image, CONFIG)
     inherited = {name: config[name] or image[name] for name in ("User", "WorkingDir", "StopSignal")}
     inherited |= {name: {**(image[name] or {}), **(config[name] or {})} or None for name in ("ExposedPorts", "Volumes")}
     names = {entry.partition("=")[0] for entry in config["Env"] or ()}
-    env = [*(config["Env"] or ()), *(each for each in image["Env"] or () if each.partition("=")[0] not in names)]
+    env = [*(config["Env"] or ()), *(entry for entry in image["Env"] or () if entry.partition("=")[0] not in names)]
     entrypoint, cmd = config["Entrypoint"], config["Cmd"]
     if not entrypoint:
         entrypoint, cmd = image["Entrypoint"] if entrypoint is None else entrypoint, cmd or image["Cmd"]
@@ -99,9 +99,9 @@ def completed(config: Document, image: Document, id: str) -> Document:
     health = config["Healthcheck"] or image["Healthcheck"]
     if config["Healthcheck"] and image["Healthcheck"]:
         health = {name: value or image["Healthcheck"][name] for name, value in health.items()}
-    own = {"Env": env or None, "Entrypoint": entrypoint, "Cmd": cmd, "Healthcheck": health}
+    merged = {"Env": env or None, "Entrypoint": entrypoint, "Cmd": cmd, "Healthcheck": health}
     labels = {**(image["Labels"] or {}), **(config["Labels"] or {})}
-    return {**config, **inherited, **own, "Labels": labels, "Hostname": config["Hostname"] or id[:12]}
+    return {**config, **inherited, **merged, "Labels": labels, "Hostname": config["Hostname"] or id[:12]}
 
 
 def with_defaults(host: Document, cgroup_version: str = "v2") -> Document:
@@ -137,7 +137,7 @@ def check_config(config: Document) -> None:
 
 
 def check_host(host: Document) -> None:
-    """Raises BadRequest for an invalid HostConfig, which has its defaults."""
+    """Raises BadRequest for an invalid HostConfig. Defaults must already be applied."""
     check_policy(host["RestartPolicy"])
     if host["AutoRemove"] and has_policy(host):
         raise BadRequest("can't create 'AutoRemove' container with restart policy")
@@ -146,7 +146,7 @@ def check_host(host: Document) -> None:
         raise BadRequest(f"Invalid value {score}, range for oom score adj is [-1000, 1000]")
     if host["ShmSize"] < 0:
         raise BadRequest("SHM size can not be less than 0")
-    for name, what, modes in (
+    for name, label, modes in (
         ("PidMode", "PID", ("", "host")),
         ("IpcMode", "IPC", ("private", "shareable", "none", "host")),
         ("UTSMode", "UTS", ("", "host")),
@@ -154,13 +154,13 @@ def check_host(host: Document) -> None:
         ("CgroupnsMode", "cgroup namespace", ("private", "host")),
     ):
         if host[name] not in modes and not (name in SHARED_MODES and re.fullmatch("container:.+", host[name])):
-            raise BadRequest(f"invalid {what} mode: {host[name]}")
+            raise BadRequest(f"invalid {label} mode: {host[name]}")
     if host["Runtime"] not in ("knarr", "runc", "io.containerd.runc.v2"):
         raise BadRequest(f"unknown or invalid runtime name: {host['Runtime']}")
     for text in host["PortBindings"]:
         parse_port(text)
-    for name in {each["Name"] for each in host["Ulimits"] or ()} - {*LIMITS}:
-        raise BadRequest(f"invalid ulimit type: {name}: it is one of {', '.join(LIMITS)}")
+    for name in {ulimit["Name"] for ulimit in host["Ulimits"] or ()} - {*LIMITS}:
+        raise BadRequest(f"invalid ulimit type: {name}: must be one of {', '.join(LIMITS)}")
     log_limits(host)
     options = security_options(host)
     for name, values in (("no-new-privileges", (*TRUE, *FALSE)), ("systempaths", ("unconfined",))):
@@ -177,9 +177,9 @@ def check_resources(host: Document) -> None:
         raise BadRequest("Minimum memoryswap limit should be larger than memory limit, see usage")
     if swap > 0 and not memory:
         raise BadRequest("You should always set the Memory limit when using Memoryswap limit, see usage")
-    for name, what in (("CpuPeriod", "CPU Period"), ("CpuQuota", "CPU Quota")):
+    for name, label in (("CpuPeriod", "CPU Period"), ("CpuQuota", "CPU Quota")):
         if host["NanoCpus"] and host[name]:
-            raise BadRequest(f"Conflicting options: Nano CPUs and {what} cannot both be set")
+            raise BadRequest(f"Conflicting options: Nano CPUs and {label} cannot both be set")
     if host["NanoCpus"] and not 10**7 <= host["NanoCpus"] < 10**15:
         raise BadRequest(f"Range of CPUs is from 0.01 to {cpus}.00, as there are only {cpus} CPUs available")
     if host["CpuShares"] < 0:
@@ -234,7 +234,7 @@ def security_options(host: Document) -> dict[str, str]:
 
 
 def parse_port(text: str) -> tuple[int, str]:
-    """``8080/udp`` as number and protocol, which is tcp if none is named. Raises BadRequest."""
+    """Parse ``8080/udp`` into a number and a protocol, which defaults to tcp. Raises BadRequest."""
     match = re.fullmatch(r"([0-9]{1,5})(?:/(tcp|udp|sctp))?", text.lower())
     if not match or int(match[1]) > 65535:
         raise BadRequest(f'invalid port specification: "{text}"')

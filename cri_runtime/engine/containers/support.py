@@ -17,16 +17,16 @@ SUPPORTED = (
 )
 """The fields of HostConfig that are implemented, or whose values are refused."""
 FOR_CLIENTS = ("ContainerIDFile", "AttachStdin", "AttachStdout", "AttachStderr", "Consistency")
-"""The fields that Docker on Linux, too, only stores."""
+"""The fields that Docker on Linux also only stores."""
 WITHOUT_EFFECT = tuple(name for name in HOST_CONFIG if name not in (*SUPPORTED, *FOR_CLIENTS))
-"""Docker discards limits that its kernel lacks, with a warning. The engine does so with all that it lacks."""
+"""Docker discards limits that the kernel does not support, with a warning. The engine treats these fields likewise."""
 LOG_OPTIONS = ("max-size", "max-file", "labels", "labels-regex", "env", "env-regex", "tag")
 GPU_CAPABILITIES = ("gpu", "nvidia", "amd", "compute", "compat32", "graphics", "utility", "video", "display")
 """A CDI device for a GPU provides all of these."""
 UNCONFINED_LABELS = ("disable", "type:spc_t", "type:container_runtime_t", "type:unconfined_t")
 """The SELinux options that lift a confinement. Containers have no SELinux labels, so there is nothing to lift."""
 _DEFAULTS = {"MemorySwappiness": (None, -1), "Isolation": (None, "", "default")}
-"""The values that request nothing, where these are not simply the empty ones."""
+"""The values that mean "unset", for fields where a test for an empty value is not enough."""
 _LOG_DEFAULTS = {"mode": "blocking", "compress": "false"}
 
 

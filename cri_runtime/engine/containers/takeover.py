@@ -1,7 +1,7 @@
-"""Converts from and to the format of containers that ``ctl container`` used before there was an engine.
+"""Converts from and to the legacy container format, which ``ctl container`` used before the engine existed.
 
-Their annotation has the command line's flags, and their directory has a small file for each later change. The engine
-takes over such containers, and adds the old fields to its own annotation, so that a user can go back to that version.
+In that format the annotation holds the command-line flags, and the directory has a small file for each later change.
+The engine migrates such containers, and adds the legacy fields to its own annotation so that a user can downgrade.
 """
 
 import json
@@ -52,23 +52,23 @@ _HOST = {
     "CapAdd": "cap_add",
     "CapDrop": "cap_drop",
 }
-"""Docker's fields, each with the old field that has the same value."""
+"""Maps Docker's fields to the legacy fields with the same value."""
 
 
-def convert(old: Document, image: Document, folder: Path) -> None:
+def convert(old: Document, image: Document, directory: Path) -> None:
     """Write the engine's files for an old container. ``image``: the config of its image. Raises OSError, ValueError."""
-    old = {**old, **json.loads(_text(folder / "changes") or "{}"), "name": _text(folder / "name") or old["name"]}
+    old = {**old, **json.loads(_text(directory / "changes") or "{}"), "name": _text(directory / "name") or old["name"]}
     ports = [from_stored(Port, port) for port in old.get("ports", [])]
-    mounts = [from_stored(Mount, {**each, "target": each["target"].rstrip("/")}) for each in old.get("mounts", [])]
+    mounts = [from_stored(Mount, {**mount, "target": mount["target"].rstrip("/")}) for mount in old.get("mounts", [])]
     config = settings.completed(_config(old, ports), image, old["id"])
     host = settings.with_defaults(_host(old, ports, mounts))
     endpoints: Document = {} if host["NetworkMode"].startswith("container:") else {host["NetworkMode"]: {}}
-    restarts, delay_ms = map(int, (_text(folder / "restarts") or "0 0").split())
-    state = State(stopped_at=int(_text(folder / "stopped") or 0), restarts=restarts, delay_ms=delay_ms, ports=ports)
+    restarts, delay_ms = map(int, (_text(directory / "restarts") or "0 0").split())
+    state = State(stopped_at=int(_text(directory / "stopped") or 0), restarts=restarts, delay_ms=delay_ms, ports=ports)
     identity = old["id"], old["name"], old["created_ns"], old["image_id"]
-    container = Container(*identity, config, host, endpoints, mounts, folder, state)
+    container = Container(*identity, config, host, endpoints, mounts, directory, state)
     container.save_state()
-    container.save_settings()  # last: with this file the container counts as taken over
+    container.save_settings()  # last, because this file marks the migration as complete
 
 
 def annotation(container: Container) -> str:
@@ -90,7 +90,7 @@ def annotation(container: Container) -> str:
     new = json.loads(container.encode())
     for mount in new["mounts"]:
         if not mount["subpath"]:
-            del mount["subpath"]  # the old version fails on a field of a mount that it does not know
+            del mount["subpath"]  # the old version fails on unknown mount fields
     return json.dumps({field: value for field, value in old.items() if value} | new)
 
 

@@ -33,9 +33,9 @@ class Wiring:
     ports: Sequence[Port] = ()
     """The ports that the runtime publishes."""
     files: Mapping[str, str] = field(default_factory=dict)
-    """The node's files that take the place of the runtime's, by path in the container, such as /etc/hosts."""
+    """Files on the node that replace the runtime's, keyed by their path in the container, such as /etc/hosts."""
     env: Sequence[str] = ()
-    """Further variables, which the container's own replace."""
+    """Additional environment variables. The container's own take precedence."""
     ipc: str = ""
     """``host``, or the id of the sandbox whose IPC namespace it shares; empty leaves it to IpcMode."""
     pid_target: str = ""
@@ -92,7 +92,9 @@ def container_config(
         command=container.command,
         working_dir=settings["WorkingDir"],
         envs=[cri.KeyValue(key=name, value=value.encode()) for name, value in env.items() if value is not None],
-        CDI_devices=[cri.CDIDevice(name=name) for each in host["DeviceRequests"] or () for name in cdi_names(each)],
+        CDI_devices=[
+            cri.CDIDevice(name=name) for request in host["DeviceRequests"] or () for name in cdi_names(request)
+        ],
         labels=_labels(container),
         annotations=_annotations(host, mounts, [name for name, value in env.items() if value is None]),
         log_path="" if host["LogConfig"]["Type"] == "none" else LOG_NAME,
@@ -137,7 +139,9 @@ def _annotations(host: Document, mounts: Sequence[Mount], unset: Sequence[str]) 
     size, files = log_limits(host)
     annotations = {
         **(host["Annotations"] or {}),
-        extensions.ULIMITS: ",".join(f"{each['Name']}={each['Soft']}:{each['Hard']}" for each in host["Ulimits"] or ()),
+        extensions.ULIMITS: ",".join(
+            f"{limit['Name']}={limit['Soft']}:{limit['Hard']}" for limit in host["Ulimits"] or ()
+        ),
         extensions.INIT: "true" if host["Init"] else "",
         extensions.LATE: "true",  # the last attempt's layer, a tmpfs and copied files arrive before the start
         extensions.EXACT_LOG: "true",
@@ -153,8 +157,8 @@ def _annotations(host: Document, mounts: Sequence[Mount], unset: Sequence[str]) 
 def _submounts(host: Document, mounts: Sequence[Mount]) -> dict[str, str]:
     """The annotation SUBMOUNTS. The mounts below a read-only mount are read-only, unless its BindOptions opt out."""
     modes = {mount.target: "readonly" for mount in mounts if mount.readonly}
-    for given in host["Mounts"] or ():
-        options, target = given["BindOptions"] or {}, os.path.normpath("/" + given["Target"].lstrip("/"))
+    for mount in host["Mounts"] or ():
+        options, target = mount["BindOptions"] or {}, os.path.normpath("/" + mount["Target"].lstrip("/"))
         if options.get("NonRecursive"):
             modes[target] = "disabled"
         elif options.get("ReadOnlyNonRecursive"):
@@ -196,17 +200,17 @@ def _security(container: Container, wiring: Wiring, groups: Sequence[int]) -> cr
     host, options = container.host, security_options(container.host)
     user, _, group = container.config["User"].partition(":")
     user = user or ("0" if group else "")
-    is_bare = options.get("systempaths") == "unconfined"
+    is_unconfined = options.get("systempaths") == "unconfined"
     security = cri.LinuxContainerSecurityContext(
         capabilities=cri.Capability(add_capabilities=host["CapAdd"], drop_capabilities=host["CapDrop"]),
         privileged=host["Privileged"],
         readonly_rootfs=host["ReadonlyRootfs"],
         no_new_privs=options.get("no-new-privileges", "").lower() in TRUE,
         supplemental_groups=groups,
-        supplemental_groups_policy=cri.Strict if group else cri.Merge,  # a group that is named is the only one
+        supplemental_groups_policy=cri.Strict if group else cri.Merge,  # an explicit group is the only group
         namespace_options=_namespaces(host, wiring),
-        masked_paths=_paths([] if is_bare else host["MaskedPaths"]),
-        readonly_paths=_paths([] if is_bare else host["ReadonlyPaths"]),
+        masked_paths=_paths([] if is_unconfined else host["MaskedPaths"]),
+        readonly_paths=_paths([] if is_unconfined else host["ReadonlyPaths"]),
     )
     seccomp = options.get("seccomp", "builtin")
     _set_profile(security.seccomp, seccomp, seccomp if seccomp[0] == "/" else str(container.folder / SECCOMP_FILE))
@@ -224,9 +228,9 @@ def _security(container: Container, wiring: Wiring, groups: Sequence[int]) -> cr
     return security
 
 
-def _paths(given: list[str] | None) -> list[str] | None:
-    """An empty list means no paths to Docker and the default ones to CRI. So it becomes a path that does not exist."""
-    return ["/proc/none"] if given == [] else given
+def _paths(paths: list[str] | None) -> list[str] | None:
+    """Convert an empty list to a nonexistent path: it means no paths in Docker, but the default paths in CRI."""
+    return ["/proc/none"] if paths == [] else paths
 
 
 def _set_profile(profile: cri.SecurityProfile, name: str, reference: str) -> None:

@@ -1,5 +1,4 @@
-"""Containers as Docker's documents: that of inspect, the row of a list, and the filters of lists. Pure, but for the
-time."""
+"""Docker's representations of a container (inspect and list), and the list filters. Pure, except for the clock."""
 
 import time
 from collections.abc import Callable
@@ -18,13 +17,13 @@ FILTERS = (
     *("expose", "health", "is-task", "isolation"),
 )
 OMITTED = ("MacAddress", "StopSignal", "StopTimeout", "Healthcheck", "ExposedPorts", "Shell", "NetworkDisabled")
-"""The fields of Config that Docker leaves out when they are empty."""
+"""The fields of Config that Docker omits when they are empty."""
 HOST_OMITTED = ("Mounts", "Annotations", "StorageOpt", "Tmpfs", "Sysctls")
 """The same for HostConfig."""
 
 
 def inspected(container: Container, spec: Document, network: Document, exec_ids: list[str]) -> Document:
-    """The document of inspect. ``spec`` is the runtime's, ``network`` the NetworkSettings."""
+    """Return the inspect response. ``spec`` is the runtime's spec, and ``network`` is the NetworkSettings."""
     state, pid = container.state, container.pid
     files = {mount["target"]: mount["source"] for mount in spec.get("mounts", ())}
     layers = {"LowerDir": ":".join(spec.get("lower", [])), "UpperDir": spec.get("upper", "")}
@@ -77,28 +76,28 @@ def inspected(container: Container, spec: Document, network: Document, exec_ids:
 
 
 def _config(config: Document) -> Document:
-    shown = {name: value for name, value in config.items() if name not in OMITTED or _is_set(value)}
-    return {name: _omit_empty(value) if name == "Healthcheck" else value for name, value in shown.items()}
+    fields = {name: value for name, value in config.items() if name not in OMITTED or _is_set(value)}
+    return {name: _omit_empty(value) if name == "Healthcheck" else value for name, value in fields.items()}
 
 
 def _host_config(host: Document) -> Document:
-    shown = {name: value for name, value in host.items() if value or name not in HOST_OMITTED}
-    if "Mounts" in shown:
-        shown["Mounts"] = [*map(_omit_empty, shown["Mounts"])]
+    fields = {name: value for name, value in host.items() if value or name not in HOST_OMITTED}
+    if "Mounts" in fields:
+        fields["Mounts"] = [*map(_omit_empty, fields["Mounts"])]
     if host["Init"] is None:
-        del shown["Init"]
-    return shown
+        del fields["Init"]
+    return fields
 
 
 def _omit_empty(struct: Document) -> Document:
     """Go's ``omitempty`` on all fields of a struct and of the structs in it. A pointer to an empty struct stays."""
-    shown = {}
+    fields = {}
     for name, value in struct.items():
         if isinstance(value, dict) and name not in ("Labels", "Options"):  # these are maps
-            shown[name] = _omit_empty(value)
+            fields[name] = _omit_empty(value)
         elif value:
-            shown[name] = value
-    return shown
+            fields[name] = value
+    return fields
 
 
 def _is_set(value: Any) -> bool:
@@ -106,12 +105,12 @@ def _is_set(value: Any) -> bool:
 
 
 def listed(container: Container, network: Document) -> Document:
-    """The row of a list. ``network``: the NetworkSettings of inspect."""
+    """Return the entry for ``docker ps``. ``network`` is the NetworkSettings."""
     ports = []
     for text, bindings in (network.get("Ports") or {}).items():
         number, protocol = parse_port(text)
-        outside = [{"IP": each["HostIp"], "PublicPort": int(each["HostPort"])} for each in bindings or ()]
-        ports += [{"PrivatePort": number, "Type": protocol, **each} for each in outside or [{}]]
+        published = [{"IP": binding["HostIp"], "PublicPort": int(binding["HostPort"])} for binding in bindings or ()]
+        ports += [{"PrivatePort": number, "Type": protocol, **binding} for binding in published or [{}]]
     program, *arguments = container.command
     return {
         "Id": container.id,
@@ -140,15 +139,15 @@ def status_text(container: Container) -> str:
     state = container.state
     if container.is_running:
         health = "Paused" if container.is_paused else (state.health or {}).get("Status", "")
-        remark = f" ({'health: starting' if health == 'starting' else health})" if health else ""
-        return f"Up {_since(state.started_at)}{remark}"
+        suffix = f" ({'health: starting' if health == 'starting' else health})" if health else ""
+        return f"Up {_since(state.started_at)}{suffix}"
     if state.status == "created":
         return "Created"
     return f"{state.status.title()} ({state.exit_code}) {_since(state.finished_at)} ago"
 
 
-def _since(moment_ns: int) -> str:
-    return human_duration(max(time.time() - moment_ns / 1e9, 0))
+def _since(time_ns: int) -> str:
+    return human_duration(max(time.time() - time_ns / 1e9, 0))
 
 
 def _mount_points(container: Container) -> list[Document]:
@@ -168,18 +167,18 @@ def _mount_point(mount: Mount) -> Document:
     }
 
 
-def timestamp(moment_ns: int) -> str:
+def timestamp(time_ns: int) -> str:
     """RFC 3339 in UTC with nanoseconds; Go's zero time for 0."""
-    seconds, nanoseconds = divmod(moment_ns, 10**9)
+    seconds, nanoseconds = divmod(time_ns, 10**9)
     text = f"{datetime.fromtimestamp(seconds, UTC):%Y-%m-%dT%H:%M:%S}.{nanoseconds:09d}Z"
-    return text if moment_ns else "0001-01-01T00:00:00Z"
+    return text if time_ns else "0001-01-01T00:00:00Z"
 
 
 def check_filters(filters: Filters) -> None:
     """Raises BadRequest for a value that no container can have."""
     for name, known in (("status", STATES), ("health", ("starting", "healthy", "unhealthy", "none"))):
         for value in set(filters.get(name)) - set(known):
-            raise BadRequest(f"invalid filter '{name}={value}': it is one of {', '.join(known)}")
+            raise BadRequest(f"invalid filter '{name}={value}': must be one of {', '.join(known)}")
     for value in filters.get("exited"):
         if not value.isdecimal():
             raise BadRequest(f"invalid filter 'exited={value}'")
@@ -188,15 +187,15 @@ def check_filters(filters: Filters) -> None:
 def is_wanted(
     container: Container, row: Document, filters: Filters, find: Callable[[str], Container], image_ids: list[str]
 ) -> bool:
-    """Whether a container with its ``row`` meets the filters. ``image_ids``: the images that ``ancestor`` means."""
+    """Whether a container and its list entry match the filters. ``image_ids`` are the images matching ``ancestor``."""
     networks, state = row["NetworkSettings"]["Networks"], container.state
 
     def has_port(key: str) -> Callable[[str], bool]:
         def test(text: str) -> bool:
             numbers, _, protocol = text.partition("/")
-            first, last = (parse_port(each)[0] for each in (numbers.split("-") * 2)[:2])
+            first, last = (parse_port(number)[0] for number in (numbers.split("-") * 2)[:2])
             return any(
-                first <= each.get(key, 0) <= last and each["Type"] == (protocol or "tcp") for each in row["Ports"]
+                first <= port.get(key, 0) <= last and port["Type"] == (protocol or "tcp") for port in row["Ports"]
             )
 
         return test
@@ -212,7 +211,7 @@ def is_wanted(
         and filters.passes("before", lambda name: container.created_ns < find(name).created_ns)
         and filters.passes("since", lambda name: container.created_ns > find(name).created_ns)
         and filters.matches(
-            "volume", *(word for each in container.mounts for word in (each.name, each.source, each.target))
+            "volume", *(value for mount in container.mounts for value in (mount.name, mount.source, mount.target))
         )
         and filters.passes("network", lambda name: name in networks or _has_network_id(networks, name))
         and filters.passes("publish", has_port("PublicPort"))

@@ -1,1 +1,1 @@
-"""Docker's images, on the runtime's image service."""
+"""Docker's image operations, implemented with the runtime's image service."""

@@ -1,4 +1,4 @@
-"""Images from containers and from archives: commit, import, load; and save."""
+"""The image operations commit, import, load and save."""
 
 import json
 from collections.abc import AsyncIterator, Iterator, Sequence
@@ -47,13 +47,13 @@ async def commit(engine: Engine, container: Container, new: pb.NewImage, config:
 
 
 @contextmanager
-def _paused(engine: Engine, container: Container, is_wanted: bool) -> Iterator[None]:
-    if is_ours := is_wanted and container.is_running and not container.is_paused:
+def _paused(engine: Engine, container: Container, should_pause: bool) -> Iterator[None]:
+    if paused_here := should_pause and container.is_running and not container.is_paused:
         engine.containers.pause(container, True)
     try:
         yield
     finally:
-        if is_ours and container.is_paused:  # a stop may have ended the pause
+        if paused_here and container.is_paused:  # a stop may have unpaused it
             engine.containers.pause(container, False)
 
 
@@ -84,16 +84,16 @@ async def load(engine: Engine, archive: AsyncIterator[bytes]) -> AsyncIterator[d
 
 async def save(engine: Engine, names: Sequence[str]) -> AsyncIterator[bytes]:
     """Yield an archive of images. A repository without a tag means all its tags. Raises NotFound, BadRequest."""
-    wanted = [each for name in names for each in await _tags_of(engine, name) or [name]]
-    images = {image.id: image for image in [await find(engine, name) for name in wanted]}
-    async for chunk in engine.images.Save(pb.SaveRequest(images=wanted)):
+    references = [tag for name in names for tag in await _tags_of(engine, name) or [name]]
+    images = {image.id: image for image in [await find(engine, name) for name in references]}
+    async for chunk in engine.images.Save(pb.SaveRequest(images=references)):
         yield chunk.data
     for image in images.values():
         publish(engine, "save", image)
 
 
 async def _tags_of(engine: Engine, name: str) -> list[str]:
-    with suppress(BadRequest):  # an id is no name
-        listed = await engine.images.List(pb.ListRequest(reference=str(reference_of(name))))
-        return [tag for image in listed.images for tag in image.repo_tags]
+    with suppress(BadRequest):  # an ID is not a name
+        response = await engine.images.List(pb.ListRequest(reference=str(reference_of(name))))
+        return [tag for image in response.images for tag in image.repo_tags]
     return []

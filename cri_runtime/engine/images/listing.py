@@ -1,4 +1,4 @@
-"""Lists and describes images in the shapes of each version of the API, and prunes what a list selects."""
+"""Lists and inspects images in the format of each API version, and prunes them."""
 
 import json
 from collections import Counter
@@ -33,10 +33,12 @@ async def all_images(engine: Engine) -> list[pb.Image]:
     return [image for image in (await engine.images.List(pb.ListRequest())).images if not image.artifact_type]
 
 
-async def _selected(engine: Engine, images: list[pb.Image], filters: Filters, names: tuple[str, ...]) -> list[pb.Image]:
-    wanted = {name: filters.get(name) for name in names if name in filters}
+async def _filter_images(
+    engine: Engine, images: list[pb.Image], filters: Filters, names: tuple[str, ...]
+) -> list[pb.Image]:
+    values = {name: filters.get(name) for name in names if name in filters}
     try:
-        return await matching(images, wanted, partial(find, engine), filters.until() / 1e9)
+        return await matching(images, values, partial(find, engine), filters.until() / 1e9)
     except ImageInputError as err:
         raise BadRequest(str(err)) from None
 
@@ -44,13 +46,13 @@ async def _selected(engine: Engine, images: list[pb.Image], filters: Filters, na
 async def summaries(
     engine: Engine, filters: Filters, version: Version, shared_size: bool = False, containers: bool = False
 ) -> list[dict[str, Any]]:
-    """The rows of ``docker images``. ``SharedSize`` and ``Containers`` are -1 unless they are asked for."""
-    filters.flag("dangling")  # refuses a wrong value in Docker's words
+    """The rows of ``docker images``. ``SharedSize`` and ``Containers`` are -1 unless requested."""
+    filters.flag("dangling")  # rejects an invalid value with Docker's message
     images = await all_images(engine)
     sharing = Counter(layer.chain_id for image in images for layer in image.layers)
     users = Counter(container.image_id for container in engine.containers.all())
     rows = []
-    for image in await _selected(engine, images, filters, LIST_FILTERS):
+    for image in await _filter_images(engine, images, filters, LIST_FILTERS):
         shared = sum(layer.size_bytes for layer in image.layers if sharing[layer.chain_id] > 1)
         row = {
             "Containers": users[image.id] if containers or version >= (1, 51) else -1,
@@ -71,17 +73,17 @@ async def summaries(
 
 async def document(engine: Engine, name: str, version: Version) -> dict[str, Any]:
     """What ``docker image inspect`` shows. Raises NotFound, BadRequest."""
-    answer = await inspect(engine, name)
-    steps = (await engine.images.History(pb.HistoryRequest(image=answer.image.id))).entries
-    known = document_of(answer)
+    response = await inspect(engine, name)
+    steps = (await engine.images.History(pb.HistoryRequest(image=response.image.id))).entries
+    fields = document_of(response)
     return {
-        "Id": answer.image.id,
+        "Id": response.image.id,
         "Parent": steps[1].id if len(steps) > 1 else "",
         **dict.fromkeys(("Comment", "DockerVersion", "Author"), ""),
-        **({"Created": "0001-01-01T00:00:00Z", "VirtualSize": known["Size"]} if version < (1, 44) else {}),
+        **({"Created": "0001-01-01T00:00:00Z", "VirtualSize": fields["Size"]} if version < (1, 44) else {}),
         **({"Container": "", "ContainerConfig": _CONFIG_BEFORE_1_50} if version < (1, 45) else {}),
-        **known,
-        "Config": {**(_CONFIG_BEFORE_1_50 if version < (1, 50) else _CONFIG), **known["Config"]},
+        **fields,
+        "Config": {**(_CONFIG_BEFORE_1_50 if version < (1, 50) else _CONFIG), **fields["Config"]},
         "GraphDriver": {"Data": None, "Name": "overlayfs"},
         "Metadata": {"LastTagTime": "0001-01-01T00:00:00Z"},
     }
@@ -107,8 +109,8 @@ async def history(engine: Engine, name: str) -> list[dict[str, Any]]:
 async def require_platform(engine: Engine, name: str, platform: str) -> None:
     """Raises NotFound unless the image is for ``platform``, which is OCI's JSON. A name has one platform here."""
     try:
-        wanted = json.loads(platform)
-        parts = [str(wanted["os"]), str(wanted["architecture"])]
+        requested = json.loads(platform)
+        parts = [str(requested["os"]), str(requested["architecture"])]
     except (ValueError, LookupError, TypeError):
         raise BadRequest(
             f"failed to parse platform: {platform} is not a JSON object with os and architecture"
@@ -122,13 +124,15 @@ async def require_platform(engine: Engine, name: str, platform: str) -> None:
 
 
 async def prune(engine: Engine, filters: Filters) -> dict[str, Any]:
-    """Remove the images without a tag that no container or pod uses; with ``dangling=false`` those with a tag too."""
+    """Remove untagged images that no container or pod uses. With ``dangling=false``, also remove tagged ones."""
     with_tags = filters.flag("dangling") is False
     used = {container.image_id for container in engine.containers.all()}
     unused = [image for image in await all_images(engine) if image.id not in used]
-    chosen = {image.id: image for image in await _selected(engine, unused, filters, ("label", "label!"))}
+    chosen = {image.id: image for image in await _filter_images(engine, unused, filters, ("label", "label!"))}
     # Without ids the runtime would prune all images, and the build cache.
-    answer = await engine.images.Prune(pb.PruneRequest(all=with_tags, images=chosen)) if chosen else pb.PruneResponse()
-    deleted = [row for text in answer.deleted if text in chosen for row in removed(engine, chosen[text])]
-    engine.events.publish("image", "prune", "", {"reclaimed": str(answer.freed_bytes)})
-    return {"ImagesDeleted": deleted or None, "SpaceReclaimed": answer.freed_bytes}
+    response = (
+        await engine.images.Prune(pb.PruneRequest(all=with_tags, images=chosen)) if chosen else pb.PruneResponse()
+    )
+    deleted = [row for text in response.deleted if text in chosen for row in removed(engine, chosen[text])]
+    engine.events.publish("image", "prune", "", {"reclaimed": str(response.freed_bytes)})
+    return {"ImagesDeleted": deleted or None, "SpaceReclaimed": response.freed_bytes}

@@ -1,4 +1,4 @@
-"""Finds images by their names, adds names, and removes names and images with Docker's conflicts."""
+"""Image lookup, tagging and removal, with Docker's conflict rules."""
 
 import asyncio
 import logging
@@ -19,7 +19,7 @@ _ID = re.compile(r"sha256:[0-9a-f]+|[0-9a-f]{64}")
 
 
 def reference_of(name: str, tag: str = "") -> Reference:
-    """Pure: a name, with ``tag`` in the place of its own tag or digest. ``tag`` may be a digest. Raises BadRequest."""
+    """Pure: parse a name. ``tag``, which may be a digest, replaces its own tag or digest. Raises BadRequest."""
     try:
         reference = parse(name)
         return parse(f"{reference.name}{'@' if ':' in tag else ':'}{tag}") if tag else reference
@@ -38,31 +38,31 @@ def new_name(name: str, tag: str) -> str:
 
 
 async def inspect(engine: Engine, name: str) -> pb.InspectResponse:
-    """The image with a name, an id, or the beginning of an id. Raises NotFound, BadRequest, CallFailed."""
-    shown = name if _ID.fullmatch(name) else reference_of(name).with_default_tag().familiar
+    """Look up an image by name, ID or ID prefix. Raises NotFound, BadRequest, CallFailed."""
+    display_name = name if _ID.fullmatch(name) else reference_of(name).with_default_tag().familiar
     try:
-        answer: pb.InspectResponse = await engine.images.Inspect(pb.InspectRequest(image=name))
+        response: pb.InspectResponse = await engine.images.Inspect(pb.InspectRequest(image=name))
     except CallFailed as err:
         if err.code != "NOT_FOUND":
             raise
-        raise NotFound(f"No such image: {shown}") from None
-    if answer.image.artifact_type:
-        raise NotFound(f"No such image: {shown} is an artifact of type {answer.image.artifact_type}")
-    return answer
+        raise NotFound(f"No such image: {display_name}") from None
+    if response.image.artifact_type:
+        raise NotFound(f"No such image: {display_name} is an artifact of type {response.image.artifact_type}")
+    return response
 
 
 async def find(engine: Engine, name: str) -> pb.Image:
-    """As :func:`inspect`, without config and manifest."""
+    """Like :func:`inspect`, but without the config and manifest."""
     return (await inspect(engine, name)).image
 
 
 def publish(engine: Engine, action: str, image: pb.Image, name: str = "") -> None:
-    """Publish an event of an image."""
+    """Publish an image event."""
     engine.events.publish("image", action, image.id, {**image.labels, "name": name or image.id})
 
 
 async def announce(engine: Engine, image_id: str, names: list[str]) -> None:
-    """Publish that an image has new names, and copy it to the cluster's other nodes."""
+    """Publish tag events for an image's new names, and copy it to the cluster's other nodes."""
     image = await find(engine, image_id)
     for name in names:
         publish(engine, "tag", image, reference_of(name).with_default_tag().familiar)
@@ -83,7 +83,7 @@ async def share(engine: Engine, names: list[str]) -> None:
 
 
 async def tag(engine: Engine, source: str, name: str) -> None:
-    """Give an image one more name. Raises as :func:`inspect`."""
+    """Add a name to an image. Raises the same errors as :func:`inspect`."""
     image = await find(engine, source)
     await engine.images.Tag(pb.TagRequest(source=source, target=name))
     await announce(engine, image.id, [name])
@@ -92,47 +92,47 @@ async def tag(engine: Engine, source: str, name: str) -> None:
 async def remove(engine: Engine, name: str, force: bool) -> list[dict[str, str]]:
     """Remove a name, and the image with its last tag; or an image by its id. Returns what was untagged and deleted.
 
-    An image that a running container uses is never deleted. Raises Conflict, and as :func:`inspect`.
+    An image that a running container uses is never deleted. Raises Conflict, and the errors of :func:`inspect`.
     """
     image = await find(engine, name)
-    doomed, short = _meant_names(image, name), image.id.partition(":")[2][:12]
-    users = [each for each in engine.containers.all() if each.image_id == image.id]
-    running = [each for each in users if each.is_running]
-    if doomed and set(image.repo_tags) - set(doomed):
-        return await _untag(engine, image, doomed)
-    if doomed and users and not force:
+    names, short_id = _names_to_remove(image, name), image.id.partition(":")[2][:12]
+    users = [container for container in engine.containers.all() if container.image_id == image.id]
+    running = [container for container in users if container.is_running]
+    if names and set(image.repo_tags) - set(names):
+        return await _untag(engine, image, names)
+    if names and users and not force:
         raise Conflict(
             f'conflict: unable to remove repository reference "{name}" (must force) - container {users[0].id[:12]} is '
-            f"using its referenced image {short}"
+            f"using its referenced image {short_id}"
         )
-    if doomed and running:
-        return await _untag(engine, image, doomed)
-    refused = f"conflict: unable to delete {short}"
+    if names and running:
+        return await _untag(engine, image, names)
+    prefix = f"conflict: unable to delete {short_id}"
     if running:
-        raise Conflict(f"{refused} (cannot be forced) - image is being used by running container {running[0].id[:12]}")
+        raise Conflict(f"{prefix} (cannot be forced) - image is being used by running container {running[0].id[:12]}")
     if len(image.repo_tags) > 1 and not force:
-        raise Conflict(f"{refused} (must be forced) - image is referenced in multiple repositories")
+        raise Conflict(f"{prefix} (must be forced) - image is referenced in multiple repositories")
     if users and not force:
-        raise Conflict(f"{refused} (must be forced) - image is being used by stopped container {users[0].id[:12]}")
+        raise Conflict(f"{prefix} (must be forced) - image is being used by stopped container {users[0].id[:12]}")
     try:
         await engine.images.Remove(pb.RemoveRequest(image=image.id, force=force))
     except CallFailed as err:
         if err.code != "FAILED_PRECONDITION":
             raise
-        raise Conflict(f"{refused} (must be forced) - image is being used by a pod: {err.details}") from None
+        raise Conflict(f"{prefix} (must be forced) - image is being used by a pod: {err.details}") from None
     return removed(engine, image)
 
 
-def _meant_names(image: pb.Image, name: str) -> list[str]:
-    """Pure: the full names that go with ``name``; none if it is an id. Digests go with their repository's last tag."""
+def _names_to_remove(image: pb.Image, name: str) -> list[str]:
+    """Pure: the full names to remove with ``name``; none for an ID. A repository's last tag takes its digests along."""
     if _ID.fullmatch(name):
         return []
     reference = reference_of(name).with_default_tag()
     full = str(reference.by_digest(reference.digest) if reference.digest else reference)
     if full not in (*image.repo_tags, *image.repo_digests):
         return []
-    own = [each for each in (*image.repo_tags, *image.repo_digests) if repository(each) == repository(full)]
-    return own if [each for each in own if "@" not in each] == [full] else [full]
+    in_repository = [ref for ref in (*image.repo_tags, *image.repo_digests) if repository(ref) == repository(full)]
+    return in_repository if [ref for ref in in_repository if "@" not in ref] == [full] else [full]
 
 
 async def _untag(engine: Engine, image: pb.Image, names: list[str]) -> list[dict[str, str]]:
@@ -143,7 +143,7 @@ async def _untag(engine: Engine, image: pb.Image, names: list[str]) -> list[dict
 
 
 def removed(engine: Engine, image: pb.Image) -> list[dict[str, str]]:
-    """Publish that an image is gone with its names, and return that as the API reports it."""
+    """Publish the events for a removed image and its names, and return the entries for the API response."""
     names = [*image.repo_tags, *image.repo_digests]
     if names:
         publish(engine, "untag", image)

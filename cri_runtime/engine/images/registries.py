@@ -1,4 +1,4 @@
-"""Pull, push, login and the look-up of a name in its registry, with Docker's lines of progress."""
+"""Registry operations: pull, push, login and manifest lookup, with Docker's progress messages."""
 
 import base64
 import json
@@ -25,7 +25,7 @@ Line = dict[str, Any]
 
 
 def decoded(header: str) -> dict[str, Any]:
-    """Pure: the JSON object in ``X-Registry-Auth`` or ``X-Registry-Config``. As in Docker, a bad one is empty."""
+    """Pure: decode ``X-Registry-Auth`` or ``X-Registry-Config``. As in Docker, an invalid header counts as empty."""
     with suppress(ValueError):
         document = json.loads(base64.urlsafe_b64decode(header + "=="))
         return document if isinstance(document, dict) else {}
@@ -33,7 +33,7 @@ def decoded(header: str) -> dict[str, Any]:
 
 
 def login_of(config: Mapping[str, Any]) -> pb.Auth | None:
-    """Pure: the login in Docker's AuthConfig. None, if it has none, leaves the choice to the runtime."""
+    """Pure: the credentials in Docker's AuthConfig, or None, which lets the runtime choose them."""
     fields = {name.lower(): value for name, value in config.items() if isinstance(value, str)}
     if not fields.get("username"):
         with suppress(ValueError):
@@ -67,7 +67,7 @@ def registry_of(address: str) -> str:
 
 
 def platform_of(text: str) -> str:
-    """Pure: the parameter ``platform`` for the runtime. Docker also takes one half of it. Raises BadRequest."""
+    """Pure: normalize the ``platform`` parameter. Docker also accepts only an OS or architecture. Raises BadRequest."""
     parts = [_ALIASES.get(part, part) for part in text.lower().split("/")]
     if len(parts) > 1:
         return "/".join(parts)
@@ -87,8 +87,8 @@ async def check_login(engine: Engine, address: str, login: pb.Auth | None) -> No
 
 
 @contextmanager
-def _asking(reference: Reference) -> Iterator[None]:
-    """Give a registry's refusal Docker's words: clients look for them."""
+def _registry_errors(reference: Reference) -> Iterator[None]:
+    """Convert a registry's errors to Docker's messages, which clients match on."""
     try:
         yield
     except CallFailed as err:
@@ -104,41 +104,41 @@ def _asking(reference: Reference) -> Iterator[None]:
 
 async def distribution(engine: Engine, reference: Reference, login: pb.Auth | None) -> dict[str, Any]:
     """The descriptor and the platforms that a name has in its registry. Raises NotFound, CallFailed."""
-    with _asking(reference):
-        answer = await engine.images.Resolve(pb.RemoteRequest(image=str(reference), auth=login))
+    with _registry_errors(reference):
+        response = await engine.images.Resolve(pb.RemoteRequest(image=str(reference), auth=login))
     keys = ("os", "architecture", "variant")
     return {
-        "Descriptor": {"mediaType": answer.media_type, "digest": answer.digest, "size": answer.size_bytes},
-        "Platforms": [dict(zip(keys, platform.split("/"), strict=False)) for platform in answer.platforms],
+        "Descriptor": {"mediaType": response.media_type, "digest": response.digest, "size": response.size_bytes},
+        "Platforms": [dict(zip(keys, platform.split("/"), strict=False)) for platform in response.platforms],
     }
 
 
 async def pull(engine: Engine, reference: Reference, platform: str, login: pb.Auth | None) -> AsyncIterator[Line]:
     """Pull an image, or all tags of a repository if ``reference`` has no tag or digest. Raises NotFound, CallFailed."""
     is_new = False
-    with _asking(reference):
-        wanted = [reference]
+    with _registry_errors(reference):
+        references = [reference]
         if not reference.tag and not reference.digest:
             tags = (await engine.images.ListTags(pb.RemoteRequest(image=reference.name, auth=login))).tags
-            wanted = [replace(reference, tag=tag) for tag in tags]
-        for each in wanted:
+            references = [replace(reference, tag=tag) for tag in tags]
+        for target in references:
             before = ""
             with suppress(NotFound):
-                before = (await find(engine, str(each))).id
-            async for line in _pull_one(engine, each, platform, login):
+                before = (await find(engine, str(target))).id
+            async for line in _pull_one(engine, target, platform, login):
                 yield line
-            after = await inspect(engine, str(each))
+            after = await inspect(engine, str(target))
             is_new = is_new or after.image.id != before
             yield {"status": f"Digest: {after.target_digest}"}
-            attributes = {**after.image.labels, "name": repository(each.name)}
-            engine.events.publish("image", "pull", each.familiar, attributes)
+            attributes = {**after.image.labels, "name": repository(target.name)}
+            engine.events.publish("image", "pull", target.familiar, attributes)
     yield {
         "status": f"Status: {'Downloaded newer image' if is_new else 'Image is up to date'} for {reference.familiar}"
     }
 
 
 async def _pull_one(engine: Engine, reference: Reference, platform: str, login: pb.Auth | None) -> AsyncIterator[Line]:
-    """The heading waits for the registry's answer, so that a refusal can still be the status of the response."""
+    """Pull one image. The heading is delayed until the registry responds, so an error can still set the HTTP status."""
     heading: list[Line] = [{"status": f"Pulling from {reference.path}", "id": reference.selector}]
     downloads: list[str] = []
     async for progress in engine.images.Pull(pb.PullRequest(image=str(reference), platform=platform, auth=login)):
@@ -164,7 +164,7 @@ async def push(engine: Engine, reference: Reference, login: pb.Auth | None) -> A
     if not names:
         raise NotFound(f"An image does not exist locally with the tag: {reference.familiar}")
     for name, image_id in names:
-        each, digest = reference_of(name), ""
+        target, digest = reference_of(name), ""
         try:
             async for progress in engine.images.Push(pb.PushRequest(image=name, auth=login)):
                 digest = progress.result or digest
@@ -176,10 +176,10 @@ async def push(engine: Engine, reference: Reference, login: pb.Auth | None) -> A
             if err.code != "PERMISSION_DENIED":
                 raise
             raise EngineError(f"denied: {err.details}") from None
-        pushed = await inspect(engine, f"{each.name}@{digest}")
-        yield {"status": f"{each.tag}: digest: {digest} size: {pushed.target_size_bytes}"}
-        yield {"progressDetail": {}, "aux": {"Tag": each.tag, "Digest": digest, "Size": pushed.target_size_bytes}}
-        engine.events.publish("image", "push", each.familiar, {**pushed.image.labels, "name": repository(name)})
+        pushed = await inspect(engine, f"{target.name}@{digest}")
+        yield {"status": f"{target.tag}: digest: {digest} size: {pushed.target_size_bytes}"}
+        yield {"progressDetail": {}, "aux": {"Tag": target.tag, "Digest": digest, "Size": pushed.target_size_bytes}}
+        engine.events.publish("image", "push", target.familiar, {**pushed.image.labels, "name": repository(name)})
 
 
 def _layer_line(digest: str, status: str, progress: pb.Progress | None = None) -> Line:

@@ -1,7 +1,7 @@
-"""The bridges of users' networks on this machine: chooses their subnets, makes them, keeps them whole, removes them.
+"""The bridges of user-defined networks on this host: subnet allocation, creation, repair and removal.
 
-Each is a :class:`BridgeNetwork`, whose records are in a folder of the runtime's ``--state``. The runtime's teardown
-finds the bridges by these folders.
+Each is a :class:`BridgeNetwork` with its records in a directory under the runtime's ``--state``. The runtime's teardown
+finds the bridges through these directories.
 """
 
 import asyncio
@@ -26,36 +26,38 @@ class Bridges:
 
     def __init__(self, directory: Path, cluster: list[str]) -> None:
         self._directory, self._cluster = directory, cluster
-        self._up: dict[str, BridgeNetwork] = {}
+        self._active: dict[str, BridgeNetwork] = {}
         self._watched: dict[str, BridgeNetwork] = {}  # the same bridges, by the name of their table
         self._watcher: asyncio.Task[None] | None = None
 
     def get(self, network: Network) -> BridgeNetwork | None:
         """The network's bridge, if it is set up."""
-        return self._up.get(network.id)
+        return self._active.get(network.id)
 
     def is_there(self, network: Network) -> bool:
-        """Whether an engine has made the network's bridge, and nobody has removed it."""
+        """Whether an engine has created the network's bridge, and it still exists."""
         return (self._directory / network.bridge).exists() and _exists(network.bridge)
 
     def has_members(self, network: Network) -> bool:
-        """Whether the records of the network's bridge say that an address is taken."""
+        """Whether the records of the network's bridge contain an allocated address."""
         return not network.is_predefined and any((self._directory / network.bridge).glob(f"{POOLS[0]}/*"))
 
     def place(self, network: Network, others: Iterable[Network]) -> None:
-        """Check the subnets of a network that has no bridge, and choose those that are automatic and missing or taken.
-        Raises EngineError. Call it inside :func:`choosing`."""
+        """Validate the subnets of a network without a bridge, and allocate automatic ones that are missing or in use.
+
+        Call it inside :func:`allocation_lock`. Raises EngineError.
+        """
         others = [other for other in others if other is not network]
         if _exists(network.bridge) or any(other.bridge == network.bridge for other in others):
             raise Conflict(f"cannot create network {network.name}: the device name {network.bridge} is in use")
         versions = {*network.automatic, *(subnet.version for subnet in network.subnets)}
         if 6 in versions and not _has_ipv6():
-            raise Unsupported(f"network {network.name} needs IPv6, which is turned off on this machine")
+            raise Unsupported(f"network {network.name} needs IPv6, which is disabled on this host")
         with Netlink() as kernel:
             routes = list(filter(None, map(links.parse_route, kernel.request(links.dump_routes()))))
         used = [*map(ip_network, self._cluster), *(subnet for other in others for subnet in other.subnets)]
         used += [route.destination for route in routes if route.is_connected]
-        # A VPN may route half of all addresses. Only automatic subnets keep clear of routes and name servers.
+        # A VPN may route half of all addresses. Only automatic subnets avoid routes and name servers.
         avoided = [*used, *(route.destination for route in routes if route.destination.prefixlen >= 8)]
         servers = (parsed(ip_address, server) for server in resolver.servers(resolver.read_for_pods().text))
         avoided += map(ip_network, filter(None, servers))
@@ -71,42 +73,42 @@ class Bridges:
         network.pools = [pools[version] for version in sorted(pools)]
 
     async def set_up(self, network: Network) -> BridgeNetwork:
-        """Make or adopt the bridge, and repair it from now on. Raises NetworkError, OSError."""
-        folder = self._directory / network.bridge
-        folder.mkdir(parents=True, exist_ok=True)
+        """Create or adopt the bridge, and keep repairing it. Raises NetworkError, OSError."""
+        directory = self._directory / network.bridge
+        directory.mkdir(parents=True, exist_ok=True)
         bridge = BridgeNetwork(
-            network.bridge, "", folder, cluster_cidrs=self._cluster, mtu=network.mtu, user=network.kernel
+            network.bridge, "", directory, cluster_cidrs=self._cluster, mtu=network.mtu, user=network.kernel
         )
         try:
             await bridge.setup()
         except BaseException:
             await bridge.aclose()
             raise
-        self._up[network.id] = self._watched[bridge.table] = bridge
+        self._active[network.id] = self._watched[bridge.table] = bridge
         if self._watcher is None or self._watcher.done():
             self._watcher = asyncio.create_task(keep_all(self._watched), name="keep bridges")
         return bridge
 
     async def remove(self, name: str, id: str = "") -> None:
-        """Remove the bridge ``name`` of the network ``id``, if it is ours. Raises OSError."""
+        """Remove the bridge ``name`` of the network ``id``, if this engine owns it. Raises OSError."""
         await self._close(id)
         if (self._directory / name).exists():
             await asyncio.to_thread(remove_user_bridge, self._directory / name)
 
     async def remove_strays(self, networks: Iterable[Network]) -> None:
         """Remove the bridges of networks whose creation or removal was interrupted. Raises OSError."""
-        for name in {folder.name for folder in self._directory.glob("*")} - {each.bridge for each in networks}:
+        for name in {path.name for path in self._directory.glob("*")} - {network.bridge for network in networks}:
             await self.remove(name)
 
     async def _close(self, id: str) -> None:
-        if bridge := self._up.pop(id, None):
+        if bridge := self._active.pop(id, None):
             del self._watched[bridge.table]
             await bridge.aclose()
 
 
 @asynccontextmanager
 async def choosing() -> AsyncIterator[None]:
-    """Keep the other engines of this machine from choosing subnets, until ours are on a bridge where they see them."""
+    """Block subnet allocation by other engines on this host until the new subnets are visible on a bridge."""
     with locks.open_lock(locks.ALLOCATION) as file:
         await asyncio.to_thread(fcntl.flock, file, fcntl.LOCK_EX)
         yield

@@ -1,7 +1,7 @@
-"""The networks that exist: their records, and their creation and removal.
+"""The store of networks: their records, creation and removal.
 
-A record is written before its bridge is made, and removed before its bridge is. So a bridge without a record is a
-leftover, and a record without a bridge, as after a reboot, gets one when a container needs it.
+A record is written before its bridge is created, and removed before its bridge is removed. A bridge without a record is
+therefore an orphan. A record without a bridge, for example after a reboot, gets one when a container needs it.
 """
 
 import asyncio
@@ -43,39 +43,39 @@ log = logging.getLogger(__name__)
 class Catalog:
     """All networks, by name. Operations raise EngineError and OSError."""
 
-    def __init__(self, runtime: Runtime, folder: Path, events: Events) -> None:
-        self._runtime, self._folder, self._events = runtime, folder, events
+    def __init__(self, runtime: Runtime, directory: Path, events: Events) -> None:
+        self._runtime, self._directory, self._events = runtime, directory, events
         config = runtime.config
         self.cluster: list[str] = config["cluster_cidr"].split(",")
-        """The ranges of the cluster: first that of its pods."""
+        """The cluster's address ranges, starting with the pod range."""
         if config["pod_cidr"] and not overlap(ip_network(config["pod_cidr"]), [*map(ip_network, self.cluster)]):
             self.cluster.insert(0, config["pod_cidr"])
         self.bridges = Bridges(Path(config["state"]) / USER_BRIDGES, self.cluster)
-        self._named = {name: predefined(name) for name in PREDEFINED}
+        self._by_name = {name: predefined(name) for name in PREDEFINED}
         self.unreadable: list[str] = []
         """The files of damaged records."""
-        self._lock = asyncio.Lock()  # held while a bridge is made or removed
+        self._lock = asyncio.Lock()  # held while a bridge is created or removed
 
     async def load(self) -> None:
         """Read the records, and remove the bridges that have none. Raises UnsupportedVersion."""
-        for draft in self._folder.glob(f"*{DRAFT_SUFFIX}"):
-            draft.unlink(missing_ok=True)
-        for path in self._folder.glob("*.json"):
+        for temporary in self._directory.glob(f"*{DRAFT_SUFFIX}"):
+            temporary.unlink(missing_ok=True)
+        for path in self._directory.glob("*.json"):
             try:
                 network = from_stored(Network, stored.read(path))
-                self._named[network.name] = network
+                self._by_name[network.name] = network
             except stored.DAMAGED as err:
                 self.unreadable.append(str(path))
                 log.warning("cannot read a network's record", extra={"path": str(path), "cause": repr(err)})
-        await self.bridges.remove_strays(self._named.values())
+        await self.bridges.remove_strays(self._by_name.values())
 
     def all(self) -> list[Network]:
         """All networks, in the order of their names."""
-        return [self.find(name) for name in sorted(self._named)]
+        return [self.find(name) for name in sorted(self._by_name)]
 
     def get(self, name: str) -> Network | None:
         """The network with exactly this name."""
-        network, config = self._named.get(name), self._runtime.config
+        network, config = self._by_name.get(name), self._runtime.config
         if network and name in OF_PODS and not network.pools and not config["cni_conf_dir"]:
             # The control plane may give the runtime its range at any time.
             cidr = config["pod_cidr"] or files.read(f"{config['root']}/pod-cidr").strip()
@@ -84,9 +84,9 @@ class Catalog:
         return network
 
     def find(self, name: str) -> Network:
-        """The network with this id, this name, or an id that begins so. Raises NotFound, BadRequest."""
-        matches = [each.name for each in self._named.values() if name and each.id.startswith(name)]
-        if name in self._named and not (len(name) == 64 and matches):
+        """Look up a network by ID, name or ID prefix. Raises NotFound, BadRequest."""
+        matches = [network.name for network in self._by_name.values() if name and network.id.startswith(name)]
+        if name in self._by_name and not (len(name) == 64 and matches):
             matches = [name]
         if len(matches) > 1:
             raise BadRequest(f"network {name} is ambiguous ({len(matches)} matches found based on ID prefix)")
@@ -95,46 +95,46 @@ class Catalog:
         return network
 
     async def create(self, request: Document) -> Network:
-        """Create a network with its bridge, from a request in the shape ``definition.REQUEST``."""
+        """Create a network with its bridge, from a request with the schema ``definition.REQUEST``."""
         network = define(request, secrets.token_hex(32), time.time_ns())
         async with self._lock:
-            if network.name in self._named:
+            if network.name in self._by_name:
                 raise Conflict(f"network with name {network.name} already exists")
             try:
-                await self._make_bridge(network)
+                await self._create_bridge(network)
             except (EngineError, OSError):
                 if self._path(network).exists():
                     await self._erase(network)
                 raise
-            self._named[network.name] = network
+            self._by_name[network.name] = network
         self.announce(network, "create")
         return network
 
     async def bridge_of(self, network: Network) -> BridgeNetwork:
-        """The bridge of a user's network, which is set up now if it is not yet."""
+        """Return the bridge of a user-defined network, and set it up first if necessary."""
         if bridge := self.bridges.get(network):
             return bridge
         async with self._lock:
             if bridge := self.bridges.get(network):
                 return bridge
             if not self.bridges.is_there(network):
-                return await self._make_bridge(network)
+                return await self._create_bridge(network)
             with worded():
                 return await self.bridges.set_up(network)
 
-    async def _make_bridge(self, network: Network) -> BridgeNetwork:
+    async def _create_bridge(self, network: Network) -> BridgeNetwork:
         async with choosing():
-            self.bridges.place(network, (each for each in self._named.values() if not each.is_predefined))
-            make_directory(self._folder, 0o700)
+            self.bridges.place(network, (other for other in self._by_name.values() if not other.is_predefined))
+            make_directory(self._directory, 0o700)
             replace_file(self._path(network), stored.encode(asdict(network)), durable=True)
             with worded():
                 return await self.bridges.set_up(network)
 
     async def remove(self, network: Network) -> None:
-        """Remove a network that no container uses. From the call on, none can find it."""
+        """Remove a network that no container uses. Lookups stop finding it immediately."""
         if network.is_predefined:
             raise Forbidden(f"{network.name} is a pre-defined network and cannot be removed")
-        del self._named[network.name]
+        del self._by_name[network.name]
         async with self._lock:
             await self._erase(network)
         self.announce(network, "destroy")
@@ -144,16 +144,16 @@ class Catalog:
         await self.bridges.remove(network.bridge, network.id)
 
     def _path(self, network: Network) -> Path:
-        return self._folder / f"{network.id}.json"
+        return self._directory / f"{network.id}.json"
 
-    def announce(self, network: Network, action: str, **more: str) -> None:
-        """Publish an event of a network."""
-        self._events.publish("network", action, network.id, {"name": network.name, "type": network.driver, **more})
+    def announce(self, network: Network, action: str, **extra: str) -> None:
+        """Publish a network event."""
+        self._events.publish("network", action, network.id, {"name": network.name, "type": network.driver, **extra})
 
 
 @contextmanager
 def worded() -> Iterator[None]:
-    """Raise the errors of a bridge as those of the engine."""
+    """Convert the errors of a bridge to engine errors."""
     try:
         yield
     except NetworkError as err:

@@ -1,4 +1,4 @@
-"""What a network is: the request that creates it, its checks, the choice of its subnets, and its record. Pure."""
+"""The definition of a network: its create request, validation, subnet allocation and stored record. Pure."""
 
 import hashlib
 import re
@@ -16,7 +16,7 @@ BRIDGE, CLUSTER, HOST, NONE = "bridge", "knarr", "host", "none"
 PREDEFINED = {BRIDGE: "bridge", CLUSTER: "bridge", HOST: "host", NONE: "null"}
 """The networks that always exist, and their drivers."""
 OF_PODS = (BRIDGE, CLUSTER)
-"""Both are the runtime's pod network. The second has names: those of its containers, and of the cluster's services."""
+"""Both are the runtime's pod network. The second also resolves the names of containers and of cluster services."""
 
 NAME, MTU = "com.docker.network.bridge.name", "com.docker.network.driver.mtu"
 ICC, MASQUERADE = "com.docker.network.bridge.enable_icc", "com.docker.network.bridge.enable_ip_masquerade"
@@ -28,7 +28,7 @@ RESTRICTIONS = {
     **dict.fromkeys(_GATEWAY_MODES, ("nat", "nat-unprotected")),
     "com.docker.network.bridge.inhibit_ipv4": ("0", "f", "false"),
 }
-"""Driver options that are not implemented and can restrict access, each with the values that do not."""
+"""Unimplemented driver options that can restrict access, each with the values that do not restrict it."""
 TRUTH = {"1": True, "t": True, "true": True, "0": False, "f": False, "false": False}
 SWARM_ONLY = (
     'This node is not a swarm manager. Use "docker swarm init" or "docker swarm join" to connect this node to swarm '
@@ -53,7 +53,7 @@ REQUEST = {
     "CheckDuplicate": NoAction,  # names are always unique
 }
 Pool = dict[str, Any]
-"""A subnet in the shape POOL, without its empty fields."""
+"""A subnet with the schema POOL, without its empty fields."""
 
 
 @dataclass(eq=False)
@@ -64,7 +64,7 @@ class Network:
     name: str
     created_at: int = 0
     pools: list[Pool] = field(default_factory=list)
-    """The subnet for IPv4, then maybe one for IPv6."""
+    """The IPv4 subnet, optionally followed by an IPv6 subnet."""
     automatic: list[int] = field(default_factory=list)
     """The IP versions whose subnet the engine chooses. It may choose again while no container uses the network."""
     is_internal: bool = False
@@ -90,7 +90,7 @@ class Network:
 
     @property
     def mtu(self) -> int:
-        """The MTU of its devices; 0 for that of the machine's default route."""
+        """The MTU of its devices; 0 means the MTU of the host's default route."""
         return int(self.options.get(MTU, 0))
 
     @property
@@ -100,7 +100,7 @@ class Network:
 
     @property
     def kernel(self) -> UserNetwork:
-        """What its bridge does."""
+        """The configuration of its bridge."""
         subnets = (
             Subnet(pool["Subnet"], pool["Gateway"], pool.get("IPRange", ""), tuple(_auxiliary(pool)))
             for pool in self.pools
@@ -115,7 +115,7 @@ def predefined(name: str) -> Network:
 
 
 def define(request: dict[str, Any], id: str, now_ns: int) -> Network:
-    """The network of a request in the shape REQUEST, with the subnets that it names. Raises EngineError."""
+    """Create a Network from a request with the schema REQUEST, including its explicit subnets. Raises EngineError."""
     _check_kind(request)
     options = request["Options"] or {}
     for name, value in options.items():
@@ -123,12 +123,12 @@ def define(request: dict[str, Any], id: str, now_ns: int) -> Network:
             raise BadRequest(f'invalid value for the option {name}: "{value}"')
         if name in RESTRICTIONS and value.lower() not in RESTRICTIONS[name]:
             raise Unsupported(f"the option {name}={value} cannot be enforced: use --internal to isolate a network")
-    given = [{name: value for name, value in pool.items() if value} for pool in request["IPAM"]["Config"] or ()]
-    if faults := [fault for pool in given if pool for fault in _faults(pool)]:
-        raise BadRequest(f"invalid network config:\n{listed(faults)}")
+    requested = [{name: value for name, value in pool.items() if value} for pool in request["IPAM"]["Config"] or ()]
+    if errors := [error for pool in requested if pool for error in _faults(pool)]:
+        raise BadRequest(f"invalid network config:\n{listed(errors)}")
     pools, automatic = [], []
     for version in (4, 6) if request["EnableIPv6"] else (4,):
-        match [pool for pool in given if pool and ip_network(pool["Subnet"]).version == version]:
+        match [pool for pool in requested if pool and ip_network(pool["Subnet"]).version == version]:
             case []:
                 automatic.append(version)
             case [pool]:
@@ -155,9 +155,9 @@ def unsupported_settings(request: dict[str, Any]) -> Iterator[str]:
         yield f"The scope {request['Scope']}"
 
 
-def listed(faults: Sequence[str]) -> str:
-    """Several faults in one message, as Docker joins them."""
-    return faults[0] if len(faults) == 1 else "\n".join(f"* {fault}" for fault in faults)
+def listed(errors: Sequence[str]) -> str:
+    """Join several errors into one message, as Docker does."""
+    return errors[0] if len(errors) == 1 else "\n".join(f"* {error}" for error in errors)
 
 
 def _check_kind(request: dict[str, Any]) -> None:
@@ -179,7 +179,7 @@ def _check_kind(request: dict[str, Any]) -> None:
 
 
 def _is_valid_option(name: str, value: str) -> bool:
-    """As in Docker, an unknown option is stored, whatever its value."""
+    """As in Docker, an unknown option is stored with any value."""
     if name == NAME:
         return re.fullmatch(r"(\w[\w.-]{0,14})?", value, re.ASCII) is not None
     if name == MTU:
@@ -213,9 +213,9 @@ def _faults(pool: Pool) -> Iterator[str]:
             yield f"invalid ip-range {dynamic}: parent subnet {text} doesn't contain ip-range"
     named = {f"gateway {pool['Gateway']}": pool["Gateway"]} if "Gateway" in pool else {}
     named |= {f"auxiliary address {name}": value for name, value in pool.get("AuxiliaryAddresses", {}).items()}
-    for what, value in named.items():
+    for label, value in named.items():
         if (address := parsed(ip_address, value)) is None or address not in subnet:
-            yield f"invalid {what}: parent subnet {text} doesn't contain this address"
+            yield f"invalid {label}: parent subnet {text} doesn't contain this address"
 
 
 def _auxiliary(pool: Pool) -> list[str]:
@@ -232,8 +232,8 @@ def with_gateway(pool: Pool) -> Pool:
 def free_subnet(version: int, id: str, used: Sequence[Prefix]) -> Prefix:
     """The first of Docker's default subnets that overlaps none of ``used``. Raises NotFound.
 
-    172.17.0.0/16 stays free for the default bridge of a Docker on this machine. The network's ``id`` chooses a unique
-    local range for IPv6 (RFC 4193).
+    172.17.0.0/16 is left free for Docker's default bridge on this host. For IPv6, the network's ``id`` determines a
+    unique local range (RFC 4193).
     """
     candidates: list[Prefix] = [IPv6Network((int(f"fd{id[:10]}", 16) << 80, 64))]
     if version == 4:
@@ -242,7 +242,7 @@ def free_subnet(version: int, id: str, used: Sequence[Prefix]) -> Prefix:
     for candidate in candidates:
         if overlap(candidate, used) is None:
             return candidate
-    raise NotFound("all predefined address pools have been fully subnetted: remove networks, or give a --subnet")
+    raise NotFound("all predefined address pools have been fully subnetted: remove networks, or specify --subnet")
 
 
 def overlap(subnet: Prefix, others: Sequence[Prefix]) -> Prefix | None:

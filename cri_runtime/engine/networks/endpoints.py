@@ -1,4 +1,4 @@
-"""A container's endpoints, one for each of its networks: their checks, and how inspect shows them. Pure."""
+"""A container's endpoints, one for each of its networks: their validation and their inspect output. Pure."""
 
 import hashlib
 import json
@@ -22,7 +22,7 @@ ENDPOINT = {
     **dict.fromkeys(("NetworkID", "EndpointID", "Gateway", "IPAddress", "IPPrefixLen", "IPv6Gateway"), NoAction),
     **dict.fromkeys(("GlobalIPv6Address", "GlobalIPv6PrefixLen", "DNSNames"), NoAction),
 }
-"""What a user may ask of an endpoint. Some clients also send the read-only fields that inspect shows."""
+"""The schema of an endpoint request. Some clients also send the read-only fields that inspect returns."""
 IFNAME, SYSCTLS = "com.docker.network.endpoint.ifname", "com.docker.network.endpoint.sysctls"
 SYSCTL = re.compile(r"net\.(ipv4|ipv6)\.(conf|neigh)\.IFNAME\.(\w+)=(.+)", re.IGNORECASE)
 HOST_GATEWAY = "host-gateway"
@@ -33,13 +33,13 @@ IS_SHARED = (
 
 
 def completed(container: Container) -> dict[str, Document]:
-    """The endpoints of a container in the shape ENDPOINT, with that of its network mode first. Raises BadRequest."""
+    """Normalize a container's endpoints to the schema ENDPOINT, with the network mode's first. Raises BadRequest."""
     if container.joined or container.config["NetworkDisabled"]:
         return {}
-    given = {BRIDGE if name == "default" else name: each for name, each in container.endpoints.items()}
+    requested = {BRIDGE if name == "default" else name: endpoint for name, endpoint in container.endpoints.items()}
     mode = container.host["NetworkMode"]
-    first: Document = {mode: {}} if mode != BRIDGE or mode in given or not given else {}
-    endpoints = {name: conform(each, ENDPOINT, "EndpointsConfig") for name, each in (first | given).items()}
+    first: Document = {mode: {}} if mode != BRIDGE or mode in requested or not requested else {}
+    endpoints = {name: conform(endpoint, ENDPOINT, "EndpointsConfig") for name, endpoint in (first | requested).items()}
     main = next(iter(endpoints.values()))
     main["MacAddress"] = main["MacAddress"] or container.config["MacAddress"]
     return endpoints
@@ -60,10 +60,10 @@ def check_settings(container: Container) -> None:
     _check_lines(config, host)
     for server in host["Dns"] or ():
         if " " in server or not parsed(ip_address, server.partition("%")[0]):
-            raise BadRequest(f'invalid DNS server "{server}": it is an IP address')
+            raise BadRequest(f'invalid DNS server "{server}": must be an IP address')
     for word in (*(host["DnsSearch"] or ()), *(host["DnsOptions"] or ())):
         if not re.fullmatch(r"\S*", word):
-            raise BadRequest(f'invalid DNS search domain or option "{word}": it is one word')
+            raise BadRequest(f'invalid DNS search domain or option "{word}": must not contain whitespace')
     for name, address in extra_hosts(container):
         if not re.fullmatch(r"\S+", name) or not (address == HOST_GATEWAY or parsed(ip_address, address)):
             raise BadRequest(f'invalid IP address in add-host: "{address}" for the name "{name}"')
@@ -78,14 +78,14 @@ def check_settings(container: Container) -> None:
         "port publishing and the container type network mode": host["PortBindings"] or host["PublishAllPorts"],
         "port exposing and the container type network mode": config["ExposedPorts"],
     }
-    for text, is_given in excluded.items():
-        if container.joined and is_given:
+    for text, is_set in excluded.items():
+        if container.joined and is_set:
             raise BadRequest(f"conflicting options: {text}")
 
 
 def _check_lines(config: Document, host: Document) -> None:
     """Raises BadRequest for text that could add a line to /etc/hostname, /etc/hosts or /etc/resolv.conf."""
-    given = {
+    fields = {
         "hostname": [config["Hostname"]],
         "domain name": [config["Domainname"]],
         "DNS server": host["Dns"],
@@ -93,16 +93,16 @@ def _check_lines(config: Document, host: Document) -> None:
         "add-host": host["ExtraHosts"],
         "link": host["Links"],
     }
-    for what, texts in given.items():
+    for label, texts in fields.items():
         for text in texts or ():
             if not text.isprintable():
-                raise BadRequest(f"invalid {what} {json.dumps(text)}: remove line breaks and other control characters")
+                raise BadRequest(f"invalid {label} {json.dumps(text)}: remove line breaks and other control characters")
 
 
 def check(endpoint: Document, network: Network | None) -> None:
-    """Raises BadRequest if the endpoint is invalid, or does not fit ``network``; None if that does not exist yet."""
-    if faults := [*_own_faults(endpoint), *(_faults_in(endpoint, network) if network else ())]:
-        raise BadRequest(f"invalid endpoint settings:\n{listed(faults)}")
+    """Raises BadRequest if the endpoint is invalid or does not fit ``network``, which is None if it does not exist."""
+    if errors := [*_endpoint_errors(endpoint), *(_network_errors(endpoint, network) if network else ())]:
+        raise BadRequest(f"invalid endpoint settings:\n{listed(errors)}")
 
 
 def unsupported_options(endpoint: Document) -> list[str]:
@@ -110,7 +110,7 @@ def unsupported_options(endpoint: Document) -> list[str]:
     return [f"The endpoint option {name}" for name in endpoint["DriverOpts"] or () if name not in (IFNAME, SYSCTLS)]
 
 
-def _own_faults(endpoint: Document) -> Iterator[str]:
+def _endpoint_errors(endpoint: Document) -> Iterator[str]:
     ipam, options = endpoint["IPAMConfig"] or {}, endpoint["DriverOpts"] or {}
     for text in (*(endpoint["Aliases"] or ()), *(endpoint["Links"] or ())):
         if not text.isprintable():
@@ -122,15 +122,15 @@ def _own_faults(endpoint: Document) -> Iterator[str]:
         if not getattr(parsed(ip_address, text), "is_link_local", False):
             yield f"invalid link-local IP address: {text}"
     if (mac := endpoint["MacAddress"]) and not re.fullmatch(r"[\da-f][02468ace]([:-][\da-f]{2}){5}", mac.lower()):
-        yield f"invalid MAC address {mac}: it has six bytes, of which the first is even"
+        yield f"invalid MAC address {mac}: must have six bytes, of which the first is even"
     if IFNAME in options and not re.fullmatch(r"\w[\w.-]{0,14}", options[IFNAME], re.ASCII):
-        yield f'invalid interface name "{options[IFNAME]}": it has up to 15 letters and digits'
+        yield f'invalid interface name "{options[IFNAME]}": must have at most 15 letters and digits'
     for text in sysctls(endpoint):
         if not SYSCTL.fullmatch(text):
-            yield f"unrecognised network interface sysctl '{text}': its form is 'net.X.Y.IFNAME.Z=V'"
+            yield f"unrecognised network interface sysctl '{text}': expected the form 'net.X.Y.IFNAME.Z=V'"
 
 
-def _faults_in(endpoint: Document, network: Network) -> Iterator[str]:
+def _network_errors(endpoint: Document, network: Network) -> Iterator[str]:
     if endpoint["Aliases"] and not has_names(network):
         yield "network-scoped alias is supported only for containers in user defined networks"
     if network.is_predefined and IFNAME in (endpoint["DriverOpts"] or {}):
@@ -145,12 +145,12 @@ def _faults_in(endpoint: Document, network: Network) -> Iterator[str]:
 
 
 def has_names(network: Network) -> bool:
-    """Whether the containers of a network find each other by name."""
+    """Whether the containers of a network can resolve each other's names."""
     return network.name == CLUSTER or not network.is_predefined
 
 
 def wanted_addresses(endpoint: Document) -> list[Address]:
-    """Those of ``--ip`` and ``--ip6``."""
+    """The addresses from ``--ip`` and ``--ip6``."""
     texts = ((endpoint["IPAMConfig"] or {}).get(name, "") for name in ("IPv4Address", "IPv6Address"))
     return list(filter(None, (parsed(ip_address, text) for text in texts)))
 
@@ -173,7 +173,7 @@ def links(texts: Sequence[str] | None) -> list[tuple[str, str]]:
 
 
 def dns_names(container: Container, endpoint: Document) -> list[str]:
-    """The names of a container in a network that has names."""
+    """The DNS names of a container in a network with DNS."""
     names = (container.name, *(endpoint["Aliases"] or ()), container.id[:12], container.config["Hostname"])
     return list(dict.fromkeys(filter(None, names)))
 
@@ -184,13 +184,14 @@ def id_of(sandbox_id: str, network: Network) -> str:
 
 
 def shown(container: Container, endpoint: Document, network: Network | None, ips: Sequence[str]) -> Document:
-    """Docker's EndpointSettings. ``ips``: those of a container that runs."""
+    """Return Docker's EndpointSettings. ``ips`` are the addresses of a running container."""
     pools = [(pool["Gateway"], int(pool["Subnet"].partition("/")[2])) for pool in network.pools] if network else []
     (ip, ip6), (v4, v6) = [*ips, "", ""][:2], [*pools[: len(ips)], ("", 0), ("", 0)][:2]
     is_internal = network and network.is_internal
     return {
         **endpoint,
-        "IPAMConfig": endpoint["IPAMConfig"] and {name: each for name, each in endpoint["IPAMConfig"].items() if each},
+        "IPAMConfig": endpoint["IPAMConfig"]
+        and {name: value for name, value in endpoint["IPAMConfig"].items() if value},
         "MacAddress": endpoint["MacAddress"].lower() or (mac_of(ip_address(ip)).hex(":") if ip else ""),
         "NetworkID": network.id if network else "",
         "EndpointID": id_of(container.sandbox_id, network) if network and container.is_running else "",
@@ -205,7 +206,7 @@ def shown(container: Container, endpoint: Document, network: Network | None, ips
 
 
 def network_settings(endpoints: dict[str, Document], exposed: list[Port], ports: list[Port], key: str) -> Document:
-    """Docker's NetworkSettings. ``endpoints`` are as :func:`shown` returns them; ``key`` is the namespace's path."""
+    """Docker's NetworkSettings. ``endpoints`` come from :func:`endpoint_settings`; ``key`` is the namespace's path."""
     bindings: dict[str, list[Document]] = {}
     for port in ports:
         binding = {"HostIp": port.host_ip or "0.0.0.0", "HostPort": str(port.host_port)}

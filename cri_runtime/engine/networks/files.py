@@ -1,4 +1,4 @@
-"""What a container reads about its networks: /etc/hosts, /etc/resolv.conf, and the variables of ``--link``."""
+"""A container's network configuration: /etc/hosts, /etc/resolv.conf and the environment variables of ``--link``."""
 
 from collections.abc import Iterable, Sequence
 from pathlib import Path
@@ -10,21 +10,21 @@ from knarr.linux import resolver
 from protos.cri import runtime_pb2 as cri
 
 NAMES = ("hosts", "resolv.conf")
-"""The files in /etc. Those that the container sees there are in its folder."""
+"""The files in /etc. The container's copies are stored in its directory."""
 DNS_ADDRESS = "127.0.0.11"
 
 
-def hosts(container: Container, base: str, ips: Iterable[str], more: Iterable[tuple[str, str]]) -> str:
-    """Pure: ``base``, a line for each name and address of ``more``, and the container's own name for its ``ips``."""
+def hosts(container: Container, base: str, ips: Iterable[str], extra: Iterable[tuple[str, str]]) -> str:
+    """Pure: ``base``, a line for each name and address in ``extra``, and the container's own name for its ``ips``."""
     name, domain = container.config["Hostname"], container.config["Domainname"]
     full = f"{name}.{domain}" if domain else name
-    own = f"{full} {full.partition('.')[0]}" if "." in full else full
-    lines = [*base.splitlines(), *(f"{ip}\t{names}" for names, ip in more), *(f"{ip}\t{own}" for ip in ips)]
+    own_names = f"{full} {full.partition('.')[0]}" if "." in full else full
+    lines = [*base.splitlines(), *(f"{ip}\t{names}" for names, ip in extra), *(f"{ip}\t{own_names}" for ip in ips)]
     return "".join(f"{line}\n" for line in lines)
 
 
 def resolv_conf(host: Document, node: str, has_names: bool) -> str:
-    """Pure: the ``node``'s resolv.conf, changed by ``--dns`` and its like. ``has_names``: the engine is the server."""
+    """Pure: the ``node``'s resolv.conf with the ``--dns*`` options applied. ``has_names``: the engine serves DNS."""
     if not (has_names or host["Dns"] or host["DnsSearch"] or host["DnsOptions"]):
         return node
     servers = [DNS_ADDRESS] if has_names else host["Dns"] or resolver.servers(node)
@@ -36,7 +36,7 @@ def resolv_conf(host: Document, node: str, has_names: bool) -> str:
 
 
 def update(path: Path, before: str | None, after: str) -> None:
-    """Write ``after``, with the changes that the container has made to ``before``. Raises OSError.
+    """Write ``after``, preserving the changes that the container has made to ``before``. Raises OSError.
 
     The file is mounted, so it is written in place.
     """
@@ -44,9 +44,9 @@ def update(path: Path, before: str | None, after: str) -> None:
         return
     lines = after.splitlines()
     if before is not None:
-        ours, current = before.splitlines(), path.read_text(errors="replace").splitlines()
-        lines = [line for line in lines if line in current or line not in ours]
-        lines += [line for line in current if line not in ours and line not in lines]
+        written, current = before.splitlines(), path.read_text(errors="replace").splitlines()
+        lines = [line for line in lines if line in current or line not in written]
+        lines += [line for line in current if line not in written and line not in lines]
     files.write(path, "".join(f"{line}\n" for line in lines))
 
 

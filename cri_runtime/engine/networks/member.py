@@ -1,4 +1,4 @@
-"""The networks of one running container: makes its devices, routes and published ports agree with its endpoints."""
+"""The networks of one running container: reconciles its devices, routes and published ports with its endpoints."""
 
 import asyncio
 from collections.abc import Sequence
@@ -21,9 +21,9 @@ from protos.knarr import pods_pb2
 
 
 class Member:
-    """A container from just before its start to its end. The caller of a method holds the container's lock.
+    """A container's network state, from just before its start to its exit. Callers must hold the container's lock.
 
-    ``netns`` is None if the engine cannot change the container's network: it is shared, or CNI plugins made it.
+    ``netns`` is None if the engine cannot change the network, because it is shared or was created by CNI plugins.
     ``pod_ips`` are the sandbox's addresses in the pod network.
     """
 
@@ -32,28 +32,28 @@ class Member:
     ) -> None:
         self.container, self.netns, self._catalog, self._runtime = container, netns, catalog, runtime
         self.networks: list[Network] = []
-        """Its networks, also those that it is just joining or leaving. None of them may be removed."""
+        """Its networks, including those that it is joining or leaving. None of them may be removed."""
         self.dns: AsyncExitStack | None = None
-        """Its DNS server, which stays until its end: programs may have read resolv.conf."""
+        """Its DNS server, which runs until the container exits because programs may have cached resolv.conf."""
         self.is_announced = False
-        """Whether events have said that it is connected."""
+        """Whether its connect events have been published."""
         self.files: dict[str, str] = {}
         """What the engine has last written to the files of ``files.NAMES``."""
         self._sandbox_id, self._pod_ips = container.sandbox_id, list(pod_ips)
-        self._ips: dict[str, list[str]] = {}  # by the id of a user's network
+        self._ips: dict[str, list[str]] = {}  # by the ID of a user-defined network
         self._publisher: Network | None = None
         self._routed: dict[int, tuple[Network, str]] = {}
 
     def ips(self, network: Network) -> list[str]:
-        """Its addresses in a network: that of IPv4, then maybe one of IPv6."""
+        """Its addresses in a network: the IPv4 address, optionally followed by an IPv6 address."""
         return self._pod_ips if network.name in OF_PODS else self._ips.get(network.id, [])
 
     def owner(self, network: Network) -> str:
-        """The id by which the network's bridge knows it."""
+        """The ID under which it is attached to the network's bridge."""
         return self._sandbox_id if network.name in OF_PODS else endpoints.id_of(self._sandbox_id, network)
 
     def adopt(self, networks: list[Network]) -> None:
-        """Take over what an earlier engine has connected. The bridges are set up."""
+        """Take over the connections of a previous engine. The bridges must be set up."""
         self.networks = networks
         for network in networks:
             if (bridge := self._catalog.bridges.get(network)) and (ips := bridge.addresses_of(self.owner(network))):
@@ -64,43 +64,47 @@ class Member:
 
     @property
     def gateways(self) -> list[Network]:
-        """The networks that lead out, in order of preference."""
+        """The networks with external connectivity, in order of preference."""
         priorities = {name: endpoint["GwPriority"] for name, endpoint in self.container.endpoints.items()}
 
         def rank(network: Network) -> tuple[int, bool, int, str]:
             return -priorities.get(network.name, 0), network.name not in OF_PODS, -len(network.pools), network.name
 
-        return sorted((each for each in self.networks if self.ips(each) and not each.is_internal), key=rank)
+        return sorted((network for network in self.networks if self.ips(network) and not network.is_internal), key=rank)
 
     @property
     def gateway(self) -> Network | None:
         """The network of its default route and its published ports."""
         return next(iter(self.gateways), None)
 
-    async def move_to(self, wanted: list[Network]) -> None:
-        """Join and leave networks until it is in ``wanted``, and set its routes. Raises EngineError, CallFailed,
-        OSError; another call converges."""
-        new = [network for network in wanted if network not in self.networks]
+    async def move_to(self, desired: list[Network]) -> None:
+        """Join and leave networks until it is in exactly ``desired``, and set its routes.
+
+        Raises EngineError, CallFailed, OSError. After an error, another call converges.
+        """
+        new = [network for network in desired if network not in self.networks]
         had_pods = bool(self._pod_ips)
         self.networks += new
         if self.netns is None:
             return
-        has_pods = any(network.name in OF_PODS for network in wanted)
+        has_pods = any(network.name in OF_PODS for network in desired)
         if self._pod_ips and not has_pods:
             await self._set_pod_network(False)
             await asyncio.to_thread(_delete, self._sandbox_id)
-        for network in [network for network in self.networks if network not in wanted]:
+        for network in [network for network in self.networks if network not in desired]:
             if await self.leave(network):
                 await asyncio.to_thread(_delete, self.owner(network))
-        for network in wanted:
+        for network in desired:
             endpoint, is_missing = self.container.endpoints[network.name], not self.ips(network)
             if is_missing and network.name in OF_PODS:
                 await self._set_pod_network(True)
             elif is_missing and not network.is_predefined:
                 await self._join(network, endpoint, self.netns)
             if self.ips(network) and (is_missing or network in new):
-                self._tune(network, endpoint, self.netns)
-        if self._exits() != self._routed or bool(self._pod_ips) != had_pods:  # else the container's own routes stay
+                self._configure_device(network, endpoint, self.netns)
+        if (
+            self._default_routes() != self._routed or bool(self._pod_ips) != had_pods
+        ):  # else the container's own routes stay
             self._route(self.netns)
 
     async def _set_pod_network(self, is_attached: bool, ports: Sequence[Port] = ()) -> None:
@@ -117,15 +121,15 @@ class Member:
         self._ips[network.id] = joined.ips
 
     async def leave(self, network: Network) -> bool:
-        """Free its addresses and ports in a user's network, and return whether it had any. Raises EngineError."""
+        """Release its addresses and ports in a user-defined network; return whether it had any. Raises EngineError."""
         if bridge := self._catalog.bridges.get(network):
             with worded():
                 await bridge.detach(self.owner(network))
         self.networks.remove(network)
         return self._ips.pop(network.id, None) is not None
 
-    def _tune(self, network: Network, endpoint: Document, netns: Path) -> None:
-        """Give the device of an endpoint its MAC address, link-local addresses and sysctls."""
+    def _configure_device(self, network: Network, endpoint: Document, netns: Path) -> None:
+        """Set the MAC address, link-local addresses and sysctls of an endpoint's device."""
         mac, settings = endpoint["MacAddress"], endpoints.sysctls(endpoint)
         link_local = (endpoint["IPAMConfig"] or {}).get("LinkLocalIPs") or ()
         if not (mac or link_local or settings):
@@ -140,33 +144,33 @@ class Member:
             for match in filter(None, map(endpoints.SYSCTL.fullmatch, settings)):
                 Path("/proc/sys/net", match[1], match[2], device, match[3]).write_text(match[4])
 
-    def _exits(self) -> dict[int, tuple[Network, str]]:
+    def _default_routes(self) -> dict[int, tuple[Network, str]]:
         """The network and the gateway of the default route, by IP version."""
         pools = ((network, pool["Gateway"]) for network in reversed(self.gateways) for pool in network.pools)
         return {ip_address(gateway).version: (network, gateway) for network, gateway in pools}
 
     def _route(self, netns: Path, replaces: bool = True) -> None:
-        """Set the default routes. The cluster stays behind the pod network, whose packets must fit into a tunnel."""
-        mtu, self._routed = uplink_mtu() - TUNNEL_BYTES, self._exits()
+        """Set the default routes. Cluster traffic keeps using the pod network, whose packets must fit into a tunnel."""
+        mtu, self._routed = uplink_mtu() - TUNNEL_BYTES, self._default_routes()
         routes = [
             links.add_route(ip_address(gateway), mtu if network.name in OF_PODS else 0, replaces=replaces)
             for network, gateway in self._routed.values()
         ]
         if self._pod_ips and self.gateway and self.gateway.name not in OF_PODS:
             pool = self._catalog.find(BRIDGE).pools[0]
-            beyond = (ip_network(cidr) for cidr in self._catalog.cluster if cidr != pool["Subnet"])
-            routes += [links.add_route(ip_address(pool["Gateway"]), mtu, destination) for destination in beyond]
+            destinations = (ip_network(cidr) for cidr in self._catalog.cluster if cidr != pool["Subnet"])
+            routes += [links.add_route(ip_address(pool["Gateway"]), mtu, destination) for destination in destinations]
         if routes:
             with netns.open("rb") as namespace, links.inside(namespace.fileno()) as kernel:
                 kernel.request(*routes)
 
     async def publish(self, ports: Sequence[Port]) -> None:
-        """Lead ``ports`` to its address in the gateway's network. Raises EngineError, CallFailed."""
+        """Forward ``ports`` to its address in the gateway network. Raises EngineError, CallFailed."""
         if self.netns is None:
             return
-        before, self._publisher = self._publisher, self.gateway
-        if ports and before and before is not self._publisher and self.ips(before):
-            await self._publish_in(before, ())
+        previous, self._publisher = self._publisher, self.gateway
+        if ports and previous and previous is not self._publisher and self.ips(previous):
+            await self._publish_in(previous, ())
         if ports and self._publisher:
             await self._publish_in(self._publisher, ports)
 
@@ -179,6 +183,6 @@ class Member:
 
 
 def _delete(owner: str) -> None:
-    """Delete a device now. Its bridge would do so a moment later, when the client may have looked already."""
+    """Delete a device immediately. The bridge would delete it later, possibly after the client has checked."""
     with Netlink() as kernel:
         kernel.request(links.delete_link(device_of(owner), GONE))

@@ -1,7 +1,7 @@
-"""The DNS server that a container on a user's network has at 127.0.0.11.
+"""The embedded DNS server, which containers on user-defined networks reach at 127.0.0.11.
 
-The engine listens in the container's network namespace, so it knows who asks. It listens on another port than 53, to
-which a rule in that namespace leads: the container may be a DNS server itself.
+The engine listens in the container's network namespace, so it knows which container sends a query. Because the
+container may run a DNS server itself, the engine listens on another port, and a rule redirects port 53 to it.
 """
 
 import asyncio
@@ -24,7 +24,7 @@ from knarr.linux.netlink import NETLINK_NETFILTER, Netlink, Request
 from knarr.linux.netns import entered
 
 LISTEN_PORT = 61053
-"""It is above the ports that the kernel gives to clients."""
+"""Above the ephemeral port range."""
 TABLE = "knarr_dns"
 TTL_S = 10
 ZONE = "cluster.local"
@@ -40,38 +40,37 @@ class Host:
 
 @dataclass(frozen=True)
 class View:
-    """What a container may find: its networks with their members, and the servers for all other names."""
+    """What a container can resolve: its networks with their members, and the upstream servers for other names."""
 
     networks: Mapping[str, Callable[[], Iterable[Host]]]
     servers: Sequence[str] = ()
-    """Those of ``--dns``, which are asked from the container's namespace. Without them the machine's own are asked."""
+    """The servers from ``--dns``, which are queried from the container's namespace. If empty, the host's are used."""
     is_internal: bool = False
-    """All its networks are internal, so its queries must not leave by the machine."""
+    """Whether all its networks are internal, so that its queries must not leave through the host."""
     cluster_dns: str = ""
-    """The address of the cluster's DNS, if the container asked for the cluster's names."""
+    """The address of the cluster DNS, if the container uses the cluster's names."""
 
 
 def find(name: str, kind: int, view: View) -> server.Answer | None:
-    """The answer of the first network that has ``NAME`` or ``NAME.NETWORK``, or the address of a reverse name. Pure."""
+    """Resolve ``NAME``, ``NAME.NETWORK`` or a reverse name in the first network that has it. Pure."""
     for network, members in view.networks.items():
         if name.endswith(".arpa"):
             for member in members():
                 if name in (ip_address(ip).reverse_pointer for ip in member.ips):
                     target = RR(name, QTYPE.PTR, ttl=TTL_S, rdata=PTR(f"{member.names[0]}.{network}"))
                     return server.Answer((target,) if kind == QTYPE.PTR else ())
-        wanted = {name, name.removesuffix(f".{network.lower()}")}
-        if ips := [ip for each in members() if wanted.intersection(map(str.lower, each.names)) for ip in each.ips]:
+        candidates = {name, name.removesuffix(f".{network.lower()}")}
+        if ips := [ip for host in members() if candidates.intersection(map(str.lower, host.names)) for ip in host.ips]:
             data = [AAAA(ip) if ":" in ip else A(ip) for ip in ips if kind == (QTYPE.AAAA if ":" in ip else QTYPE.A)]
-            return server.Answer(tuple(RR(name, kind, ttl=TTL_S, rdata=each) for each in data))
+            return server.Answer(tuple(RR(name, kind, ttl=TTL_S, rdata=rdata) for rdata in data))
     return None
 
 
 def in_cluster(name: str) -> str:
-    """The cluster's full name for ``name``, as a pod in the namespace default completes it; empty if there is none.
-    Pure.
+    """Qualify ``name`` as a pod in the default namespace would; empty if it cannot be a cluster name. Pure.
 
-    The server completes names, since search domains in resolv.conf would put services before containers of the same
-    name.
+    The server qualifies names itself, because search domains in resolv.conf would give services precedence over
+    containers with the same name.
     """
     if name.endswith((f".{ZONE}", ".arpa")):
         return name
@@ -80,15 +79,15 @@ def in_cluster(name: str) -> str:
     return {0: f"{name}.default.svc.{ZONE}", 1: f"{name}.svc.{ZONE}"}.get(name.count("."), "") if name else ""
 
 
-class _FromContainer(Upstream):
-    """Asks ``servers`` from a network namespace."""
+class _NamespaceUpstream(Upstream):
+    """Queries ``servers`` from a network namespace."""
 
     def __init__(self, netns: Path, servers: Sequence[str]) -> None:
         super().__init__(resolver.NODE)
-        self._netns, self._given = netns, [each for each in servers if each != DNS_ADDRESS]
+        self._netns, self._addresses = netns, [address for address in servers if address != DNS_ADDRESS]
 
     def servers(self) -> list[str]:
-        return self._given
+        return self._addresses
 
     def open_socket(self, family: int, kind: int) -> socket.socket:
         with self._netns.open("rb") as netns, entered(netns.fileno()):
@@ -96,7 +95,7 @@ class _FromContainer(Upstream):
 
 
 class _Forwarder(Upstream):
-    """Asks the cluster for what may be one of its names, and then the container's or the machine's servers."""
+    """Forwards possible cluster names to the cluster DNS first, then queries the container's or the host's servers."""
 
     def __init__(self, netns: Path, view: Callable[[], View]) -> None:
         super().__init__(resolver.NODE)
@@ -109,22 +108,22 @@ class _Forwarder(Upstream):
                 if response := await self._ask_cluster(view.cluster_dns, DNSRecord.parse(query), tcp):
                     return response
         if view.servers or view.is_internal:
-            return await _FromContainer(self._netns, view.servers).ask(query, tcp)
+            return await _NamespaceUpstream(self._netns, view.servers).ask(query, tcp)
         return await super().ask(query, tcp)
 
     async def _ask_cluster(self, address: str, query: DNSRecord, tcp: bool) -> bytes:
-        """The cluster's response, under the name that was asked for; empty if the name is not the cluster's."""
-        asked, name = query.q, str(query.q.qname).rstrip(".").lower()
+        """Return the cluster's response under the queried name; empty if it is not a cluster name."""
+        question, name = query.q, str(query.q.qname).rstrip(".").lower()
         if not (full := in_cluster(name)):
             return b""
-        query.questions = [DNSQuestion(full, asked.qtype)]
-        response = DNSRecord.parse(await _FromContainer(self._netns, [address]).ask(query.pack(), tcp))
+        query.questions = [DNSQuestion(full, question.qtype)]
+        response = DNSRecord.parse(await _NamespaceUpstream(self._netns, [address]).ask(query.pack(), tcp))
         if response.header.rcode != RCODE.NOERROR and not name.endswith(ZONE):
             return b""
-        response.questions = [asked]
+        response.questions = [question]
         for record in response.rr:
             if record.rname == full:
-                record.rname = asked.qname
+                record.rname = question.qname
         return bytes(response.pack())
 
 
@@ -138,7 +137,7 @@ class _Resolver(server.Resolver):
 
 
 async def start(netns: Path, view: Callable[[], View]) -> AsyncExitStack:
-    """Answer in a network namespace until the result is closed. Raises OSError."""
+    """Serve DNS in a network namespace until the returned stack is closed. Raises OSError."""
     with netns.open("rb") as namespace, entered(namespace.fileno()):
         tables = Netlink(NETLINK_NETFILTER)
         sockets = server.bound(DNS_ADDRESS, LISTEN_PORT)
@@ -147,16 +146,18 @@ async def start(netns: Path, view: Callable[[], View]) -> AsyncExitStack:
         tables.request(*_redirection())
         await stack.enter_async_context(server.serving(_Resolver(netns, view), *sockets))
     finally:
-        asyncio.get_running_loop().run_in_executor(None, tables.close)  # takes the kernel some 10 ms
+        asyncio.get_running_loop().run_in_executor(None, tables.close)  # takes the kernel about 10 ms
     return stack
 
 
 def _redirection() -> list[Request]:
     """``ip daddr 127.0.0.11 udp dport 53 dnat to :61053``, and the same for TCP."""
     address = nft.ipv4(DNS_ADDRESS)
-    asked = [*nft.match_ipv4(), *nft.match_network("destination", address, b"\xff" * 4), *nft.match_ports(PORT, PORT)]
-    to_us = [nft.load(address, nft.R0), nft.load(nft.port(LISTEN_PORT), nft.R1), nft.dnat(nft.R0, nft.R1)]
-    fresh = [nft.add_table(TABLE), nft.delete_table(TABLE), nft.add_table(TABLE)]
+    matches = [*nft.match_ipv4(), *nft.match_network("destination", address, b"\xff" * 4), *nft.match_ports(PORT, PORT)]
+    redirect = [nft.load(address, nft.R0), nft.load(nft.port(LISTEN_PORT), nft.R1), nft.dnat(nft.R0, nft.R1)]
+    recreate = [nft.add_table(TABLE), nft.delete_table(TABLE), nft.add_table(TABLE)]
     chain = nft.add_base_chain(TABLE, "output", "nat", nft.OUTPUT, PRIORITY_DSTNAT)
-    rules = (nft.add_rule(TABLE, "output", *nft.match_protocol(each), *asked, *to_us) for each in (UDP, TCP))
-    return nft.transaction([*fresh, chain, *rules])
+    rules = (
+        nft.add_rule(TABLE, "output", *nft.match_protocol(protocol), *matches, *redirect) for protocol in (UDP, TCP)
+    )
+    return nft.transaction([*recreate, chain, *rules])

@@ -1,4 +1,4 @@
-"""Connects containers to networks: the hooks of their lifecycle, and the operations of the API that involve both."""
+"""Connects containers to networks: the container lifecycle hooks, and the API operations that involve both."""
 
 import json
 import logging
@@ -38,13 +38,13 @@ class Networks:
         self.catalog = Catalog(runtime, state_dir / "networks", events)
         self._members: dict[str, Member] = {}  # by the id of the container
         self._reserved = ports.Reservations()
-        # CNI plugins cannot change a sandbox's network: it gets its ports when it is made.
-        self._is_fixed = bool(runtime.config["cni_conf_dir"])
+        # CNI plugins cannot change a sandbox's network, so its ports are set when it is created.
+        self._uses_cni = bool(runtime.config["cni_conf_dir"])
 
     # --- the lifecycle of containers
 
     def check(self, container: Container) -> list[str]:
-        """Check and complete the network settings of a new container; returns warnings."""
+        """Validate and normalize the network settings of a new container. Return the warnings."""
         host = container.host
         endpoints.check_settings(container)
         if container.joined:
@@ -65,31 +65,33 @@ class Networks:
             return [f"{missing}, or use --dns"]
         return []
 
-    def _by_name(self, given: dict[str, Document]) -> dict[str, Document]:
-        """Endpoints by the names of their networks, which a request may give by id."""
+    def _by_name(self, requested: dict[str, Document]) -> dict[str, Document]:
+        """Key the endpoints by network name. A request may identify a network by its ID."""
         named: dict[str, Document] = {}
-        for name, endpoint in given.items():
-            with suppress(NotFound):  # it need only exist at the start
+        for name, endpoint in requested.items():
+            with suppress(NotFound):  # the network needs to exist only when the container starts
                 name = self.catalog.find(name).name
             named[name] = {field: value or named.get(name, endpoint)[field] for field, value in endpoint.items()}
         return named
 
     def _check(self, endpoint: Document, name: str) -> None:
         endpoints.check(endpoint, self.catalog.get(name))
-        is_tuned = endpoint["MacAddress"] or endpoints.sysctls(endpoint) or any((endpoint["IPAMConfig"] or {}).values())
-        if self._is_fixed and (is_tuned or name not in (BRIDGE, HOST, NONE)):
-            self._refuse_fixed(f"network {name}" + (" with these settings" if is_tuned else ""))
+        is_customized = (
+            endpoint["MacAddress"] or endpoints.sysctls(endpoint) or any((endpoint["IPAMConfig"] or {}).values())
+        )
+        if self._uses_cni and (is_customized or name not in (BRIDGE, HOST, NONE)):
+            self._refuse_with_cni(f"network {name}" + (" with these settings" if is_customized else ""))
 
-    def _refuse_fixed(self, feature: str) -> None:
-        raise Unsupported(f"{feature} needs the runtime's own bridge, and this one uses CNI plugins")
+    def _refuse_with_cni(self, feature: str) -> None:
+        raise Unsupported(f"{feature} requires the runtime's built-in bridge, but this runtime uses CNI plugins")
 
     def is_late(self, container: Container) -> bool:
-        """Whether its sandbox depends on other containers or on free ports, and so must be made at the start."""
+        """Whether its sandbox depends on other containers or on free ports, and so must be created at start time."""
         has_ports = container.host["PortBindings"] or container.host["PublishAllPorts"]
-        return bool(container.joined or self._links(container) or (self._is_fixed and has_ports))
+        return bool(container.joined or self._links(container) or (self._uses_cni and has_ports))
 
     async def wiring(self, container: Container) -> Wiring:
-        """The network of the sandbox that is made next."""
+        """Return the network configuration for the container's next sandbox."""
         if container.joined:
             target = self.require_running(container.joined, "cannot join network namespace of a non running container")
             while target.joined:
@@ -101,11 +103,11 @@ class Networks:
         network = HOST if HOST in container.endpoints else "" if container.endpoints.keys() & OF_PODS else NONE
         env = [
             line
-            for alias, target, ip in self._linked(container)
+            for alias, target, ip in self._resolve_links(container)
             for line in files.link_variables(container, alias, target, ip)
         ]
         container.state.ports = []
-        if self._is_fixed and not network:
+        if self._uses_cni and not network:
             self._choose_ports(container, None)
         return Wiring(network, container.state.ports, files=_mounted(container), env=env)
 
@@ -122,7 +124,7 @@ class Networks:
             self.catalog.announce(network, "connect", container=container.id)
 
     async def detach(self, container: Container) -> None:
-        """Free what a container had in its networks. The runtime does so for the pod network. Idempotent."""
+        """Release a container's network resources. The runtime does this for the pod network. Idempotent."""
         self._reserved.release(container.id)
         if member := self._members.get(container.id):
             if member.dns:
@@ -134,29 +136,29 @@ class Networks:
             del self._members[container.id]
 
     async def recover(self) -> None:
-        """Take over the running containers, and free what those that have ended meanwhile had."""
+        """Adopt the running containers, and release the resources of those that have exited in the meantime."""
         await self.catalog.load()
         for container in self._table.values():
             container.endpoints = {
-                name: conform(each, endpoints.ENDPOINT) for name, each in container.endpoints.items()
+                name: conform(endpoint, endpoints.ENDPOINT) for name, endpoint in container.endpoints.items()
             }
         running = cri.ContainerFilter(state=cri.ContainerStateValue(state=cri.CONTAINER_RUNNING))
-        listed = await self._runtime.cri.ListContainers(cri.ListContainersRequest(filter=running))
-        ids = {each.id for each in listed.containers}
-        members = [await self._member(each) for each in self._table.values() if each.cri_id in ids]
+        response = await self._runtime.cri.ListContainers(cri.ListContainersRequest(filter=running))
+        ids = {container.id for container in response.containers}
+        members = [await self._member(container) for container in self._table.values() if container.cri_id in ids]
         for network in filter(self.catalog.bridges.has_members, self.catalog.all()):
-            live = {each.owner(network) for each in members if network.name in each.container.endpoints}
-            with _going_on(network.name), worded():
+            live = {member.owner(network) for member in members if network.name in member.container.endpoints}
+            with _log_errors(network.name), worded():
                 await (await self.catalog.bridge_of(network)).reconcile(live)
         for member in members:
             self._members[member.container.id], member.is_announced = member, True
             self._reserved.restore(member.container.id, member.container.state.ports)
         for member in members:
-            with _going_on(member.container.name):
+            with _log_errors(member.container.name):
                 member.adopt(list(filter(None, map(self.catalog.get, member.container.endpoints))))
                 if member.netns and files.DNS_ADDRESS in resolver.servers(resolver.read(_file(member, "resolv.conf"))):
                     await self._serve_names(member, member.netns)
-                member.files = self._texts(member)
+                member.files = self._render_files(member)
                 await self._converge(member, list(member.networks))
 
     @property
@@ -166,15 +168,15 @@ class Networks:
 
     async def _member(self, container: Container) -> Member:
         request = cri.PodSandboxStatusRequest(pod_sandbox_id=container.sandbox_id, verbose=True)
-        answer = await self._runtime.cri.PodSandboxStatus(request)
+        response = await self._runtime.cri.PodSandboxStatus(request)
         is_shared = container.joined or HOST in container.endpoints
-        netns = None if self._is_fixed or is_shared else Path(json.loads(answer.info["info"])["state"], NETNS)
-        pod = answer.status.network
-        ips = [] if is_shared or not pod.ip else [pod.ip, *(each.ip for each in pod.additional_ips)]
+        netns = None if self._uses_cni or is_shared else Path(json.loads(response.info["info"])["state"], NETNS)
+        pod = response.status.network
+        ips = [] if is_shared or not pod.ip else [pod.ip, *(address.ip for address in pod.additional_ips)]
         return Member(container, netns, ips, self.catalog, self._runtime)
 
     async def _converge(self, member: Member, networks: list[Network]) -> None:
-        """Give a running container exactly these networks, with the ports, names and files that follow from them."""
+        """Connect a running container to exactly these networks, and update its ports, DNS and files to match."""
         container = member.container
         await member.move_to(networks)
         if member.netns and not member.gateway:
@@ -185,7 +187,7 @@ class Networks:
         await member.publish(container.state.ports)
         if member.netns and not member.dns and any(map(endpoints.has_names, networks)):
             await self._serve_names(member, member.netns)
-        for name, text in self._texts(member).items():
+        for name, text in self._render_files(member).items():
             files.update(_file(member, name), member.files.get(name), text)
             member.files[name] = text
 
@@ -195,40 +197,42 @@ class Networks:
         member.dns = await names.start(netns, partial(self._view, member))
 
     def _choose_ports(self, container: Container, gateway: Network | None) -> None:
-        asked = ports.wanted(container.config, container.host, gateway.options.get(HOST_BINDING, "") if gateway else "")
+        requested = ports.wanted(
+            container.config, container.host, gateway.options.get(HOST_BINDING, "") if gateway else ""
+        )
         try:
-            container.state.ports = self._reserved.choose(container.id, asked)
+            container.state.ports = self._reserved.choose(container.id, requested)
         except EngineError as err:
             holder = self._table.get(self._reserved.holder(err.port)) if isinstance(err, ports.Taken) else None
             cause = f'{err}, to container "{holder.name}"' if holder else str(err)
             text = f"driver failed programming external connectivity on endpoint {container.name} ({container.id})"
             raise EngineError(f"{text}: {cause}") from err
-        if asked:
+        if requested:
             container.save_state()
 
     # --- other containers, and names
 
     def _find(self, name: str) -> Container | None:
         name = name.removeprefix("/")
-        named = [each for each in self._table.values() if each.name == name]
-        matches = named or [each for each in self._table.values() if name and each.id.startswith(name)]
+        named = [container for container in self._table.values() if container.name == name]
+        matches = named or [container for container in self._table.values() if name and container.id.startswith(name)]
         return matches[0] if len(matches) == 1 else None
 
-    def require_running(self, name: str, refusal: str) -> Container:
-        """The container whose namespace another one joins. Raises NotFound, and Conflict with ``refusal``."""
+    def require_running(self, name: str, message: str) -> Container:
+        """Return the container whose namespace another one joins. Raises NotFound, or Conflict with ``message``."""
         if (container := self._find(name)) is None:
             raise NotFound(f"No such container: {name}")
         if not container.is_running:
-            raise Conflict(f"{refusal}: container {container.name} is {container.state.status}")
+            raise Conflict(f"{message}: container {container.name} is {container.state.status}")
         return container
 
     @staticmethod
     def _links(container: Container) -> list[tuple[str, str]]:
-        """The links of a container in the default network. In others, a link is only a name."""
+        """The links of a container in the default network. In other networks, a link is only a DNS alias."""
         return endpoints.links(container.host["Links"]) if BRIDGE in container.endpoints else []
 
-    def _linked(self, container: Container, is_strict: bool = True) -> Iterator[tuple[str, Container, str]]:
-        """The alias, the container and the address of each link. ``is_strict``: raise for those that have none."""
+    def _resolve_links(self, container: Container, is_strict: bool = True) -> Iterator[tuple[str, Container, str]]:
+        """Yield the alias, container and address of each link. ``is_strict``: raise if a link has no address."""
         for name, alias in self._links(container):
             target = self._find(name)
             member = self._members.get(target.id) if target else None
@@ -239,25 +243,25 @@ class Networks:
             elif is_strict:
                 raise EngineError(f"Cannot link to a non running container: /{name} AS /{container.name}/{alias}")
 
-    def _texts(self, member: Member) -> dict[str, str]:
+    def _render_files(self, member: Member) -> dict[str, str]:
         container = member.container
         if container.joined:
             return {}
         ips = [*dict.fromkeys(ip for network in member.networks for ip in member.ips(network))]
-        more = [
+        extra = [
             (name, self.host_gateway(ips) if ip == endpoints.HOST_GATEWAY else ip)
             for name, ip in endpoints.extra_hosts(container)
         ]
-        for alias, target, ip in self._linked(container, is_strict=False):
-            more.append((" ".join(dict.fromkeys((alias, target.config["Hostname"], target.name))), ip))
+        for alias, target, ip in self._resolve_links(container, is_strict=False):
+            extra.append((" ".join(dict.fromkeys((alias, target.config["Hostname"], target.name))), ip))
         is_host = HOST in container.endpoints
         base = (resolver.read(Path("/etc/hosts")) if is_host else "") or LOCALHOST
         node = resolver.read() if is_host else resolver.read_for_pods().text
-        texts = files.hosts(container, base, ips, more), files.resolv_conf(container.host, node, bool(member.dns))
+        texts = files.hosts(container, base, ips, extra), files.resolv_conf(container.host, node, bool(member.dns))
         return dict(zip(files.NAMES, texts, strict=True))
 
     def host_gateway(self, ips: list[str]) -> str:
-        """The machine's address in the default network, or else the one from which it reaches the container."""
+        """The host's address in the default network, or else the address from which it reaches the container."""
         if pools := self.catalog.find(BRIDGE).pools:
             return str(pools[0]["Gateway"])
         with suppress(OSError), socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
@@ -265,31 +269,33 @@ class Networks:
             return str(probe.getsockname()[0])
         return ""
 
-    def _view(self, asking: Member) -> "View":
+    def _view(self, client: Member) -> "View":
         from cri_runtime.engine.networks import names
 
-        container = asking.container
+        container = client.container
 
         def hosts(network: Network) -> Iterator[names.Host]:
-            wishes = container.endpoints.get(network.name) or {}
-            links = endpoints.links([*(wishes.get("Links") or ()), *(container.host["Links"] or ())])
+            endpoint = container.endpoints.get(network.name) or {}
+            links = endpoints.links([*(endpoint.get("Links") or ()), *(container.host["Links"] or ())])
             for member in self.members(network):
                 known = endpoints.dns_names(member.container, member.container.endpoints[network.name])
                 yield names.Host([*known, *(alias for name, alias in links if name in known)], member.ips(network))
 
-        named = {each.name: partial(hosts, each) for each in asking.networks if endpoints.has_names(each)}
+        named = {network.name: partial(hosts, network) for network in client.networks if endpoints.has_names(network)}
         cluster_dns = self._runtime.config.get("cluster_dns", "") if CLUSTER in named else ""
-        return names.View(named, container.host["Dns"] or (), asking.gateway is None, cluster_dns)
+        return names.View(named, container.host["Dns"] or (), client.gateway is None, cluster_dns)
 
     # --- the API
 
     def members(self, network: Network) -> list[Member]:
         """The running containers of a network."""
-        everyone = self._members.values()
-        return [each for each in everyone if network in each.networks and network.name in each.container.endpoints]
+        members = self._members.values()
+        return [
+            member for member in members if network in member.networks and network.name in member.container.endpoints
+        ]
 
     def is_dangling(self, network: Network) -> bool:
-        """Whether it is a user's network that exists, and that no container runs in, joins or leaves."""
+        """Whether it is an existing user-defined network that no container is in, joining or leaving."""
         is_used = any(network in member.networks for member in self._members.values())
         return not (network.is_predefined or is_used) and self.catalog.get(network.name) is network
 
@@ -297,13 +303,13 @@ class Networks:
         """Remove a network that has no running container."""
         network = self.catalog.find(name)
         if not (network.is_predefined or self.is_dangling(network)):
-            users = ", ".join(f'name:"{each.container.name}"' for each in self.members(network))
+            users = ", ".join(f'name:"{member.container.name}"' for member in self.members(network))
             text = f"network {network.name} id {network.id} has active endpoints ({users})"
             raise Forbidden(f"error while removing network: {text}")
         await self.catalog.remove(network)
 
     async def connect(self, container: Container, name: str, endpoint: Document) -> None:
-        """Add a network to a container, whether it runs or not. ``endpoint`` has the shape ENDPOINT."""
+        """Connect a running or stopped container to a network. ``endpoint`` has the schema ENDPOINT."""
         network = self.catalog.find(name)
         if container.joined:
             raise BadRequest(endpoints.IS_SHARED)
@@ -316,13 +322,13 @@ class Networks:
         await self._change(container, container.endpoints | {network.name: endpoint}, network, "connect")
 
     async def disconnect(self, container: Container, name: str) -> None:
-        """Take a network from a container, whether it runs or not. A stopped one may name a network that is gone."""
+        """Disconnect a container from a network. For a stopped container, the network may no longer exist."""
         network = self.catalog.get(name) if name in container.endpoints else self.catalog.find(name)
         name = network.name if network else name
         if name == HOST:
             raise BadRequest(endpoints.HOST_IS_FIXED)
         if name not in container.endpoints:
-            article = "" if container.is_running else "the "  # clients compare Docker's two texts
+            article = "" if container.is_running else "the "  # clients match on both of Docker's messages
             raise EngineError(f"container {container.id} is not connected to {article}network {name}")
         rest = {other: endpoint for other, endpoint in container.endpoints.items() if other != name}
         await self._change(container, rest, network, "disconnect")
@@ -331,8 +337,8 @@ class Networks:
         self, container: Container, new: dict[str, Document], network: Network | None, action: str
     ) -> None:
         member, old = self._members.get(container.id), container.endpoints
-        if member and self._is_fixed:
-            self._refuse_fixed("changing the networks of a running container")
+        if member and self._uses_cni:
+            self._refuse_with_cni("changing the networks of a running container")
         try:
             container.endpoints = new
             if member:
@@ -349,25 +355,25 @@ class Networks:
     def unlink(self, container: Container, alias: str) -> None:
         """Remove a link. A running container keeps its variables and its line in /etc/hosts."""
         links = container.host["Links"] or []
-        kept = [text for text in links if endpoints.links([text])[0][1] != alias]
-        if kept == links:
+        remaining = [text for text in links if endpoints.links([text])[0][1] != alias]
+        if remaining == links:
             raise NotFound(f"No such container: {container.name}/{alias}")
-        container.host["Links"] = kept or None
+        container.host["Links"] = remaining or None
         container.save_settings()
 
     def settings(self, container: Container) -> Document:
         """The NetworkSettings of inspect."""
-        member, shown = self._members.get(container.id), {}
+        member, settings = self._members.get(container.id), {}
         for name, endpoint in container.endpoints.items():
             network = self.catalog.get(name)
             ips = member.ips(network) if member and network else []
-            shown[name] = endpoints.shown(container, endpoint, network, ips)
-            if ips and self._is_fixed:
-                shown[name]["Gateway"] = self.host_gateway(ips)
+            settings[name] = endpoints.shown(container, endpoint, network, ips)
+            if ips and self._uses_cni:
+                settings[name]["Gateway"] = self.host_gateway(ips)
         if not (member and any(map(member.ips, member.networks))):
-            return endpoints.network_settings(shown, [], [], "")
+            return endpoints.network_settings(settings, [], [], "")
         exposed = ports.exposed([*(container.config["ExposedPorts"] or ()), *container.host["PortBindings"]])
-        return endpoints.network_settings(shown, exposed, container.state.ports, str(member.netns or ""))
+        return endpoints.network_settings(settings, exposed, container.state.ports, str(member.netns or ""))
 
 
 def _mounted(container: Container) -> dict[str, str]:
@@ -377,14 +383,14 @@ def _mounted(container: Container) -> dict[str, str]:
 
 
 def _file(member: Member, name: str) -> Path:
-    """Where one of ``files.NAMES`` is. A container that an earlier version has started has the runtime's files."""
-    own = member.container.folder / name
-    return own if own.exists() or not member.netns else member.netns.parent / SHARED / name
+    """The path of one of ``files.NAMES``. A container that an older version started uses the runtime's files."""
+    path = member.container.folder / name
+    return path if path.exists() or not member.netns else member.netns.parent / SHARED / name
 
 
 @contextmanager
-def _going_on(name: str) -> Iterator[None]:
-    """One network or container must not keep the engine from starting."""
+def _log_errors(name: str) -> Iterator[None]:
+    """Log recovery errors: one network or container must not prevent the engine from starting."""
     try:
         yield
     except FAILURES as err:

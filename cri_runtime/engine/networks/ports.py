@@ -1,7 +1,7 @@
-"""Published ports: checks them, and chooses and reserves the ports of the machine.
+"""Published ports: validation, and the allocation and reservation of host ports.
 
 The kernel translates the connections (``cri_runtime/network/hostports.py``). While the engine runs, it also keeps a
-socket bound to each port, so that no other program is given a port whose connections it would never see.
+socket bound to each port, so that no other program binds a port whose connections it would never receive.
 """
 
 import re
@@ -23,13 +23,13 @@ from knarr.linux.netlink import NETLINK_NETFILTER, Netlink
 
 ANYWHERE = "0.0.0.0"
 TRIES = 100
-"""How often the kernel is asked for a free port. It does not know which are published."""
+"""How many times to request a free port from the kernel, which does not know which ports are published."""
 SOCKETS_MAX = 32
-"""How many sockets are kept for one container. A range of ports would use up the engine's descriptors."""
+"""How many sockets are kept for one container. A port range would otherwise exhaust the file descriptors."""
 
 
 def in_kernel(port: Port) -> HostPort:
-    """The port as the kernel's maps have it, without its target. Pure."""
+    """Convert a port to its entry in the kernel's maps, without the target. Pure."""
     return HostPort(hostports.PROTOCOLS[PROTOCOLS.index(port.protocol)], port.host_port, 0, port.host_ip, "")
 
 
@@ -42,7 +42,7 @@ class Taken(EngineError):
 
 
 def exposed(names: Iterable[str] | None) -> list[Port]:
-    """The ports of ``80`` or ``53/udp``, in order. Pure. Raises BadRequest."""
+    """Parse ports such as ``80`` or ``53/udp``, and sort them. Pure. Raises BadRequest."""
     return [Port(number, 0, "", protocol) for number, protocol in sorted(set(map(parse_port, names or ())))]
 
 
@@ -55,9 +55,11 @@ def _numbers(text: str) -> range:
 
 
 def wanted(config: dict[str, Any], host: dict[str, Any], default_ip: str = "") -> list[tuple[Port, range]]:
-    """The ports that a container publishes, each with the host ports that will do; none means any. Pure. Raises
-    BadRequest."""
-    asked: list[tuple[Port, range]] = []
+    """The ports that a container publishes, each with its acceptable host ports. An empty range means any port.
+
+    Pure. Raises BadRequest.
+    """
+    requests: list[tuple[Port, range]] = []
     for name, bindings in (host.get("PortBindings") or {}).items():
         for binding in bindings or [{}]:
             text, choice = binding.get("HostIp") or default_ip or ANYWHERE, _numbers(binding.get("HostPort", ""))
@@ -65,13 +67,13 @@ def wanted(config: dict[str, Any], host: dict[str, Any], default_ip: str = "") -
             if address is None or (address.version == 6 and not address.is_unspecified):
                 raise BadRequest(f'invalid host IP "{text}": ports are published on IPv4 addresses')
             host_ip = "" if address.is_unspecified else text
-            asked += [(replace(port, host_ip=host_ip), choice) for port in exposed([name])]
+            requests += [(replace(port, host_ip=host_ip), choice) for port in exposed([name])]
     if host.get("PublishAllPorts"):
-        named = {port.inside for port, _ in asked}
+        named = {port.inside for port, _ in requests}
         rest = [port for port in exposed(config.get("ExposedPorts")) if port.inside not in named]
-        asked += [(replace(port, host_ip="" if default_ip == ANYWHERE else default_ip), range(0)) for port in rest]
-    # 0.0.0.0 and :: are one here. Those without a choice come first, or another could take their port.
-    return sorted(dict.fromkeys(asked), key=lambda entry: len(entry[1]) != 1)
+        requests += [(replace(port, host_ip="" if default_ip == ANYWHERE else default_ip), range(0)) for port in rest]
+    # 0.0.0.0 and :: are equivalent here. Fixed host ports come first, so that other bindings cannot take them.
+    return sorted(dict.fromkeys(requests), key=lambda entry: len(entry[1]) != 1)
 
 
 class Reservations:
@@ -79,20 +81,23 @@ class Reservations:
 
     def __init__(self) -> None:
         self._held: dict[str, dict[Port, socket.socket | None]] = {}
-        self._kernel: Netlink | None = None  # it stays open, since closing takes the kernel some 10 ms
+        self._kernel: Netlink | None = None  # kept open, because closing takes the kernel about 10 ms
 
-    def choose(self, owner: str, asked: list[tuple[Port, range]]) -> list[Port]:
-        """Reserve a host port for each of ``asked``. Raises Taken, EngineError, having reserved none."""
+    def choose(self, owner: str, requests: list[tuple[Port, range]]) -> list[Port]:
+        """Reserve a host port for each request. On PortAllocated or EngineError, nothing is reserved."""
         self.release(owner)
-        if not asked:
+        if not requests:
             return []
         self._kernel = self._kernel or Netlink(NETLINK_NETFILTER)
         taken: dict[int, list[HostPort]] = {}
-        for each in (*hostports.mapped(self._kernel), *(in_kernel(port) for of in self._held.values() for port in of)):
-            taken.setdefault(each.host_port, []).append(each)
+        for mapping in (
+            *hostports.mapped(self._kernel),
+            *(in_kernel(port) for reserved in self._held.values() for port in reserved),
+        ):
+            taken.setdefault(mapping.host_port, []).append(mapping)
         held = self._held[owner] = {}
         try:
-            for port, choice in asked:
+            for port, choice in requests:
                 chosen, bound = _first_free(port, choice or [0] * TRIES, taken)
                 if bound and len(held) >= SOCKETS_MAX:
                     bound.close()
@@ -104,7 +109,7 @@ class Reservations:
         return list(held)
 
     def restore(self, owner: str, ports: Iterable[Port]) -> None:
-        """Reserve the ports that an earlier engine has published, as far as possible."""
+        """Reserve the ports that a previous engine published, as far as possible."""
         held = self._held[owner] = dict.fromkeys(ports)
         for port in list(held)[:SOCKETS_MAX]:
             with suppress(EngineError):
@@ -118,9 +123,9 @@ class Reservations:
         return next(owners, "")
 
     def release(self, owner: str) -> None:
-        """Give up the ports of ``owner``, which may have none."""
-        for each in filter(None, self._held.pop(owner, {}).values()):
-            each.close()
+        """Release the ports of ``owner``, if it has any."""
+        for bound in filter(None, self._held.pop(owner, {}).values()):
+            bound.close()
 
 
 def _first_free(
@@ -149,12 +154,12 @@ def _first_free(
 
 
 def _bind(port: Port) -> socket.socket:
-    """A socket that keeps others from the port. Raises EngineError."""
+    """Bind a socket that reserves the port. Raises EngineError."""
     try:
         with ExitStack() as stack:
             kind = socket.SOCK_DGRAM if port.protocol == "udp" else socket.SOCK_STREAM
             bound = stack.enter_context(socket.socket(socket.AF_INET, kind))
-            # Connections that have ended must not prevent our bind, but ours must prevent that of others.
+            # Connections in TIME_WAIT must not block this bind, but this socket must block the binds of others.
             bound.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, kind == socket.SOCK_STREAM)
             bound.bind((port.host_ip, port.host_port))
             bound.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, False)

@@ -1,1 +1,1 @@
-"""What goes into and comes out of a container: attach, exec, logs, files and resource usage."""
+"""Container input and output: attach, exec, health checks, logs, files and resource usage."""

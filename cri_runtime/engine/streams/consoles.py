@@ -1,4 +1,4 @@
-"""Attach: joins clients to the streams of a container's first process.
+"""Attach: connects clients to the standard streams of a container's main process.
 
 All clients of a container share one connection for the output. If a client attaches before the start, the runtime
 opens that connection before the program runs, so no byte is lost. Each client with input has a connection of its own.
@@ -20,58 +20,58 @@ from protos.cri import runtime_pb2 as cri
 log = logging.getLogger(__name__)
 
 DRAIN_S = 20.0
-"""How long the runtime may take to send the rest of the output after a container's end."""
+"""How long the runtime may take to send the remaining output after a container exits."""
 
 
 class Console:
-    """The streams of one run of a container: the present one, or else the next."""
+    """The streams of one run of a container: the current run, or otherwise the next."""
 
     def __init__(self, runtime: Runtime, container: Container) -> None:
         self._runtime, self._container = runtime, container
         self._tty = container.config["Tty"]
         self._cri_id = ""  # empty until the run begins
-        self._taps: list[Tap] = []
+        self._buffers: list[Tap] = []
         self._feed: asyncio.Task[None] | None = None
-        self._opened, self._unwanted = asyncio.Event(), asyncio.Event()  # of that task
+        self._opened, self._unused = asyncio.Event(), asyncio.Event()  # of that task
         self._running = asyncio.Event()
         self.ended = asyncio.Event()
 
-    # --- the container's life
+    # --- the container's lifecycle
 
     async def before_start(self) -> None:
-        """Open the output for the clients that wait."""
+        """Open the output for the waiting clients."""
         self._cri_id = self._container.cri_id
-        if self._taps:
+        if self._buffers:
             self._open()
             await self._opened.wait()
 
     def started(self) -> None:
-        """The program runs."""
+        """Record that the process is running."""
         self._cri_id = self._container.cri_id
         self._running.set()
 
     async def finish(self) -> None:
-        """The run has ended, or has failed to begin. Take the rest of the output, however slow the clients are."""
+        """Drain the remaining output after an exit or a failed start, without waiting for slow clients."""
         self.ended.set()
-        for tap in self._taps:
+        for tap in self._buffers:
             tap.lift_limit()
         if self._feed and self._running.is_set():
             await asyncio.wait([self._feed], timeout=DRAIN_S)
         self.close()
 
     def close(self) -> None:
-        """End the output of all clients."""
+        """Close the output of all clients."""
         self.ended.set()
-        self._unwanted.set()
-        for tap in self._taps:
+        self._unused.set()
+        for tap in self._buffers:
             tap.end()
 
     # --- clients
 
     @asynccontextmanager
     async def tapped(self, streams: Collection[int]) -> AsyncIterator[Tap]:
-        """All output from now on, until the end of the run."""
-        self._taps.append(tap := Tap(streams))
+        """Buffer all output from now until the container exits."""
+        self._buffers.append(tap := Tap(streams))
         try:
             if self._cri_id and not (self._running.is_set() or self._is_open):  # too late to attach before the start
                 await first(self._running.wait(), self.ended.wait())
@@ -81,18 +81,18 @@ class Console:
             yield tap
         finally:
             tap.end()
-            self._taps.remove(tap)
-            if not self._taps:
-                self._unwanted.set()
+            self._buffers.remove(tap)
+            if not self._buffers:
+                self._unused.set()
 
     async def take_input(self, client: Client, keys: bytes) -> bool:
-        """Pass a client's input on, from the container's start to the input's end; whether it had the detach keys.
+        """Forward a client's input from the container's start until EOF. Return whether the client detached.
 
-        The input is delivered even if the caller is cancelled because the client has left. With StdinOnce the runtime
-        closes the container's input when this connection ends.
+        The input is delivered even if the caller is cancelled because the client has disconnected. With StdinOnce, the
+        runtime closes the container's input when this connection closes.
         """
         is_detached = await asyncio.shield(in_background(self._deliver_input(client, keys)))
-        if is_detached is None:  # the container has ended, and its output may still be on the way
+        if is_detached is None:  # the container has exited, and its output may still be in transit
             return await asyncio.Future[bool]()
         return is_detached
 
@@ -122,29 +122,29 @@ class Console:
 
     @property
     def _is_open(self) -> bool:
-        return not (self._feed is None or self._feed.done() or self._unwanted.is_set())
+        return not (self._feed is None or self._feed.done() or self._unused.is_set())
 
     def _open(self) -> None:
         if not self._is_open:
-            self._opened, self._unwanted = asyncio.Event(), asyncio.Event()
-            self._feed = asyncio.create_task(self._read(self._opened, self._unwanted), name="output")
+            self._opened, self._unused = asyncio.Event(), asyncio.Event()
+            self._feed = asyncio.create_task(self._read(self._opened, self._unused), name="output")
 
-    async def _read(self, opened: asyncio.Event, unwanted: asyncio.Event) -> None:
-        """Copy the output to the taps. This task always connects: the container would wait for an unused URL."""
+    async def _read(self, opened: asyncio.Event, unused: asyncio.Event) -> None:
+        """Copy the output to the buffers. This task always connects, because an unused URL blocks the container."""
         request = cri.AttachRequest(container_id=self._cri_id, stdout=True, stderr=not self._tty, tty=self._tty)
         try:
             url = (await self._runtime.cri.Attach(request, metadata=[AT_ONCE])).url
             opened.set()
             async with linked(url) as link:
-                await first(self._copy(link.output(), unwanted), unwanted.wait())
+                await first(self._copy(link.output(), unused), unused.wait())
         except FAILURES as err:
             log.debug("cannot attach", extra={"container": self._container.id[:12], "cause": str(err)})
         finally:
             opened.set()
-            for tap in self._taps if not unwanted.is_set() else ():
+            for tap in self._buffers if not unused.is_set() else ():
                 tap.end()
 
-    async def _copy(self, output: AsyncIterator[tuple[int, bytes]], unwanted: asyncio.Event) -> None:
+    async def _copy(self, output: AsyncIterator[tuple[int, bytes]], unused: asyncio.Event) -> None:
         async for stream, data in output:
-            for tap in list(self._taps) if not unwanted.is_set() else ():
+            for tap in list(self._buffers) if not unused.is_set() else ():
                 await tap.put(stream, data)

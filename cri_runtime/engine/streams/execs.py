@@ -1,4 +1,4 @@
-"""Exec: further commands in running containers. Their records are in memory only, as in Docker."""
+"""Exec: runs additional commands in running containers. As in Docker, exec instances are kept only in memory."""
 
 import asyncio
 import json
@@ -25,20 +25,20 @@ CONFIG = {
     "Cmd": Words,
     "Env": [str],
     "ConsoleSize": [int],
-    **dict.fromkeys(("Container", "Detach"), NoAction),  # the path and the start request have them, too
+    **dict.fromkeys(("Container", "Detach"), NoAction),  # the path and the start request also carry them
 }
-"""The shape of Docker's ExecConfig."""
+"""The schema of Docker's ExecConfig."""
 KEPT_S = 300.0
-"""How long a command is remembered that has ended, or was never started."""
+"""How long an exec instance is kept after it has exited, or if it is never started."""
 RESIZE_PATIENCE_S = 10.0
 OPTIONS_BYTES_MAX = 6000
-"""The options travel as metadata, and too much of that ends the connection to the runtime."""
+"""The options are sent as gRPC metadata, and oversized metadata closes the connection to the runtime."""
 NOT_FOUND, CANNOT_INVOKE, LOST = 127, 126, 255
 
 
 @dataclass
 class Exec:
-    """One command."""
+    """An exec instance."""
 
     container: Container
     config: dict[str, Any]
@@ -48,20 +48,20 @@ class Exec:
     failure: str = ""
     """Why it could not be run."""
     task: asyncio.Task[None] | None = None
-    """Runs it. Cancelling kills a command that does not stay."""
+    """The task that runs it. Cancelling it kills a command that was started without ``stays``."""
     link: Link | None = None
     begun: asyncio.Event = field(default_factory=asyncio.Event)
-    """Set when it runs, or has failed to."""
+    """Set when it has started or failed to start."""
     used_at: float = field(default_factory=time.monotonic)
 
     @property
     def is_running(self) -> bool:
-        """Whether it was started, and has not ended."""
+        """Whether it was started and has not exited."""
         return self.task is not None and self.exit_code is None
 
     @property
     def streams(self) -> list[int]:
-        """The outputs that its client wants."""
+        """The output streams that its client requested."""
         return [stream for stream, name in ((STDOUT, "AttachStdout"), (STDERR, "AttachStderr")) if self.config[name]]
 
     def document(self) -> dict[str, Any]:
@@ -83,7 +83,7 @@ class Exec:
         }
 
     async def resize(self, width: int, height: int) -> None:
-        """Set the size of its terminal. Clients ask while it starts, so wait for that. Raises Conflict."""
+        """Set the size of its terminal. Waits for the start, because clients resize concurrently. Raises Conflict."""
         with suppress(TimeoutError):
             await asyncio.wait_for(self.begun.wait(), RESIZE_PATIENCE_S)
         if self.link is None:
@@ -92,7 +92,7 @@ class Exec:
 
 
 class Execs:
-    """The commands of all containers."""
+    """The exec instances of all containers."""
 
     def __init__(self, runtime: Runtime, containers: Lifecycle) -> None:
         self._runtime, self._containers = runtime, containers
@@ -101,17 +101,21 @@ class Execs:
 
     @property
     def is_needed(self) -> bool:
-        """Whether a command runs, or waits for its start."""
+        """Whether a command is running or waiting to be started."""
         self._sweep()
-        return any(each.exit_code is None for each in self._execs.values())
+        return any(command.exit_code is None for command in self._execs.values())
 
     def ids_in(self, container: Container) -> list[str]:
-        """The commands of a container that have not ended."""
-        return [each.id for each in self._execs.values() if each.container is container and each.exit_code is None]
+        """The IDs of a container's exec instances that have not exited."""
+        return [
+            command.id
+            for command in self._execs.values()
+            if command.container is container and command.exit_code is None
+        ]
 
-    def create(self, container: Container, given: dict[str, Any]) -> Exec:
-        """Register a command. ``given``: fields of CONFIG. Raises BadRequest, Conflict, Unsupported."""
-        config = conform(given, CONFIG)
+    def create(self, container: Container, request: dict[str, Any]) -> Exec:
+        """Create an exec instance. ``request`` has fields of CONFIG. Raises BadRequest, Conflict, Unsupported."""
+        config = conform(request, CONFIG)
         if not config["Cmd"]:
             raise BadRequest("No exec command specified")
         _require_runnable(container)
@@ -137,20 +141,28 @@ class Execs:
 
     def forget_all_in(self, container: Container) -> None:
         """Drop the records of a container that is removed."""
-        self.forget(*(each for each in self._execs.values() if each.container is container))
+        self.forget(*(command for command in self._execs.values() if command.container is container))
 
     def _sweep(self) -> None:
         if (now := time.monotonic()) - self._swept_at > KEPT_S / 10:
             self._swept_at = now
-            self.forget(*(each for each in self._execs.values() if not each.is_running and now - each.used_at > KEPT_S))
+            self.forget(
+                *(
+                    command
+                    for command in self._execs.values()
+                    if not command.is_running and now - command.used_at > KEPT_S
+                )
+            )
 
     def publish(self, command: Exec, action: str, **attributes: str) -> None:
         """Publish an event of the command's container."""
         self._containers.announce(command.container, action, execID=command.id, **attributes)
 
     def start(self, command: Exec, tap: Tap | None, stays: bool = True) -> asyncio.Task[None]:
-        """Run a command, with its output going to ``tap``; None detaches it. With ``stays`` it outlives the engine.
-        Raises Conflict; a later failure is in ``command.failure``."""
+        """Run a command and send its output to ``tap``, or detach it if that is None.
+
+        With ``stays``, the command outlives the engine. Raises Conflict; later errors are in ``command.failure``.
+        """
         if command.task is not None:
             state = "is already running" if command.is_running else "has already run"
             raise Conflict(f"exec command {command.id} {state}")
@@ -160,14 +172,16 @@ class Execs:
         return command.task
 
     async def serve(self, command: Exec, tap: Tap, client: Client) -> None:
-        """Join a client to a started command, until one of them ends or the client detaches. As in Docker, the reason
-        why a command cannot run is its output. The client's input is delivered even if the client leaves first. Raises
-        ConnectionError."""
+        """Attach a client to a started command, until the command exits or the client disconnects or detaches.
+
+        As in Docker, a start error is sent as the command's output. The client's input is delivered even if the client
+        disconnects first. Raises ConnectionError.
+        """
         delivery = in_background(_deliver_input(command, client))
         try:
             await first(tap.pour(client), self._listen(command, client, delivery))
         finally:
-            tap.end()  # the command may read no input until its output is taken
+            tap.end()  # the command may not read its input until its output is consumed
         if command.failure:
             await client.write(STDERR if STDERR in command.streams else STDOUT, f"{command.failure}\r\n".encode())
 
@@ -179,7 +193,7 @@ class Execs:
     async def _run(self, command: Exec, tap: Tap | None, stays: bool) -> None:
         code = LOST
         try:
-            code = await self._carry(command, tap, stays)
+            code = await self._execute(command, tap, stays)
         except FAILURES as err:
             command.failure, code = failure_of(command.config, str(worded(err)), bool(command.pid))
         finally:
@@ -189,13 +203,13 @@ class Execs:
             if tap is not None:
                 tap.end()
 
-    async def _carry(self, command: Exec, tap: Tap | None, stays: bool) -> int:
+    async def _execute(self, command: Exec, tap: Tap | None, stays: bool) -> int:
         config, tty = command.config, command.config["Tty"]
         streams = command.streams if tap is not None else []
         has_input = tap is not None and config["AttachStdin"]
         request = cri.ExecRequest(container_id=command.container.cri_id, cmd=[*_env(config), *config["Cmd"]], tty=tty)
         request.stdout, request.stderr = tty or STDOUT in streams, not tty and STDERR in streams
-        request.stdin = has_input or not (request.stdout or request.stderr)  # CRI wants one stream at least
+        request.stdin = has_input or not (request.stdout or request.stderr)  # CRI requires at least one stream
         metadata = [AT_ONCE, ("knarr-exec", json.dumps({**_differences(config), "stays": stays}))]
         if tty and len(size := config["ConsoleSize"] or []) == 2:
             metadata.append(("knarr-terminal-size", f"{size[1]}x{size[0]}"))
@@ -259,14 +273,14 @@ def failure_of(config: dict[str, Any], cause: str, has_run: bool) -> tuple[str, 
 
 
 def _differences(config: dict[str, Any]) -> dict[str, Any]:
-    """Pure: how a command differs from the container's first process. CRI has no fields for that."""
-    how = {"user": config["User"], "cwd": config["WorkingDir"], "privileged": config["Privileged"]}
-    how["env_words"] = len(_env(config))
-    return {name: value for name, value in how.items() if value}
+    """Pure: the options in which a command differs from the container's main process. CRI has no fields for them."""
+    options = {"user": config["User"], "cwd": config["WorkingDir"], "privileged": config["Privileged"]}
+    options["env_words"] = len(_env(config))
+    return {name: value for name, value in options.items() if value}
 
 
 def _env(config: dict[str, Any]) -> list[str]:
-    return [each for each in config["Env"] or () if "=" in each]
+    return [entry for entry in config["Env"] or () if "=" in entry]
 
 
 def _line(command: Exec) -> str:

@@ -1,4 +1,4 @@
-"""A container's files: archives into and out of it, its changes, and its export."""
+"""A container's filesystem: copying archives in and out, listing changes, and export."""
 
 import asyncio
 import errno
@@ -43,15 +43,17 @@ GO_BITS = {stat.S_ISUID: 1 << 23, stat.S_ISGID: 1 << 22, stat.S_ISVTX: 1 << 20}
 
 
 class Files:
-    """Works on containers that run or not. The image needs no tar."""
+    """File operations on running and stopped containers. The image does not need to contain tar."""
 
     def __init__(self, runtime: Runtime, volumes: Volumes) -> None:
         self._runtime, self._volumes = runtime, volumes
 
     @asynccontextmanager
     async def root_of(self, container: Container, durable: bool = False) -> AsyncIterator[int]:
-        """The container's root with its volumes. One that does not run can neither start nor go meanwhile.
-        ``durable``: sync the changes to its writable layer at the end, since fsync does nothing in that root."""
+        """Open the container's root with its volumes. A stopped container cannot be started or removed meanwhile.
+
+        ``durable``: sync the changes to its writable layer afterwards, because fsync has no effect in that root.
+        """
         async with AsyncExitStack() as stack:
             root = (
                 await stack.enter_async_context(root_of_running(self._runtime, container.cri_id))
@@ -61,18 +63,18 @@ class Files:
             if root is None:
                 locked = await stack.enter_async_context(AsyncExitStack())
                 await locked.enter_async_context(container.lock)
-                if container.is_running:  # it has started meanwhile, or its end is not known yet
+                if container.is_running:  # it has started in the meantime, or its exit has not been recorded yet
                     root = await stack.enter_async_context(root_of_running(self._runtime, container.cri_id))
                 if root is None:
                     if durable:
                         layer = self._runtime.container_directory(container.cri_id) / "upper"
                         stack.push_async_callback(_in_thread, partial(sync_tree, layer, time.time_ns()))
-                    root = await self._merged(container, stack)
+                    root = await self._mount_root(container, stack)
                 else:
                     await locked.aclose()
             yield root
 
-    async def _merged(self, container: Container, stack: AsyncExitStack) -> int:
+    async def _mount_root(self, container: Container, stack: AsyncExitStack) -> int:
         spec = await self._runtime.spec(container.cri_id)
         binds: list[Bind] = []
         for mount in container.mounts:
@@ -83,11 +85,13 @@ class Files:
                 source = part_of_volume(Path(volume), mount.subpath)
             if mount.kind != "tmpfs" and source.exists():
                 binds.append((str(source), mount.target, mount.readonly))
-        return await _entered(stack, merged(spec, binds, writable=not container.host["ReadonlyRootfs"]))
+        return await _open_tree(stack, merged(spec, binds, writable=not container.host["ReadonlyRootfs"]))
 
     async def put(self, container: Container, path: str, archive: BinaryIO, as_user: bool, replace: bool) -> None:
-        """Unpack an archive into the directory ``path``. ``as_user``: the files become those of the container's user.
-        For ``replace`` see :func:`unpack`. Raises EngineError, OSError."""
+        """Extract an archive into the directory ``path``. Raises EngineError, OSError.
+
+        With ``as_user``, the container's user owns the files. For ``replace``, see :func:`unpack`.
+        """
         async with self.root_of(container, durable=True) as root:
             stat_of(container, root, path)
             try:
@@ -112,11 +116,11 @@ class Files:
         """The container's root without its mounts, read-only. Raises CallFailed, OSError."""
         async with AsyncExitStack() as stack:
             async with container.lock:
-                root = await _entered(stack, merged(await self._runtime.spec(container.cri_id)))
+                root = await _open_tree(stack, merged(await self._runtime.spec(container.cri_id)))
             yield root
 
     async def changes(self, container: Container) -> list[dict[str, Any]]:
-        """What the container has changed in its image. Raises CallFailed, OSError."""
+        """List the container's changes relative to its image. Raises CallFailed, OSError."""
         async with container.lock:
             changes = await asyncio.to_thread(changes_in, await self._runtime.spec(container.cri_id))
         return [{"Path": path, "Kind": KINDS.index(kind)} for kind, path in changes]
@@ -129,8 +133,8 @@ async def packed(root: int, path: str, name: str) -> AsyncGenerator[bytes, None]
             yield chunk
 
 
-async def _entered(stack: AsyncExitStack, tree: AbstractContextManager[int]) -> int:
-    """Open a tree until ``stack`` ends. Mounting and unmounting wait for the kernel, so threads do both."""
+async def _open_tree(stack: AsyncExitStack, tree: AbstractContextManager[int]) -> int:
+    """Open a tree until ``stack`` closes. Mounting and unmounting block, so both run in threads."""
     stack.push_async_callback(_in_thread, (inner := ExitStack()).close)
     return await _in_thread(lambda: inner.enter_context(tree))
 
@@ -141,7 +145,7 @@ async def _in_thread(work: Callable[[], T]) -> T:
 
 
 def cleaned(path: str) -> str:
-    """Pure: a client's path from the root. A / or /. at its end has a meaning, so it stays."""
+    """Pure: normalize a client's path to an absolute one. A trailing / or /. is significant, so it is kept."""
     plain = "/" + posixpath.normpath(f"/{path}").lstrip("/")
     ending = "/." if path.rstrip("/").rpartition("/")[2] == "." else "/" if path.endswith("/") else ""
     return plain.rstrip("/") + ending or "/"
@@ -150,19 +154,21 @@ def cleaned(path: str) -> str:
 def stat_of(container: Container, root: int, path: str) -> dict[str, Any]:
     """Docker's PathStat of a client's path. Raises EngineError."""
     if not path or "\0" in path:
-        raise BadRequest("bad parameter: path cannot be empty, or have a zero byte")
-    place = cleaned(path)
+        raise BadRequest("bad parameter: path cannot be empty or contain a null byte")
+    full_path = cleaned(path)
     try:
-        with Held(openat2(root, place, os.O_PATH | os.O_NOFOLLOW)) as fd:
+        with Held(openat2(root, full_path, os.O_PATH | os.O_NOFOLLOW)) as fd:
             info = os.fstat(fd)
-        target = resolve(split(place), lambda rel: _link_at(root, rel), True) if stat.S_ISLNK(info.st_mode) else None
+        target = (
+            resolve(split(full_path), lambda rel: _link_at(root, rel), True) if stat.S_ISLNK(info.st_mode) else None
+        )
     except FileNotFoundError:
         raise NotFound(f"Could not find the file {path} in container {container.name}") from None
     except (OSError, UnsafeLayer) as err:
-        raise EngineError(f"lstat {place}: {os.strerror(getattr(err, 'errno', errno.ELOOP)).lower()}") from None
+        raise EngineError(f"lstat {full_path}: {os.strerror(getattr(err, 'errno', errno.ELOOP)).lower()}") from None
     mode = info.st_mode & 0o777 | GO_TYPES.get(stat.S_IFMT(info.st_mode), 0)
     return {
-        "name": posixpath.basename(place.rstrip("/")) or "/",
+        "name": posixpath.basename(full_path.rstrip("/")) or "/",
         "size": info.st_size,
         "mode": mode | sum(bit for mask, bit in GO_BITS.items() if info.st_mode & mask),
         "mtime": timestamp(info.st_mtime_ns or 1),

@@ -13,20 +13,20 @@ from knarr.streams.websocket.connection import WebSocket
 from knarr.streams.websocket.opening import Refused, connect
 
 AT_ONCE = ("knarr-at-once", "true")
-"""Metadata with which our runtime opens the streams during the call (``pod/extensions.py``)."""
+"""Metadata that makes knarr's runtime open the streams during the call (``pod/extensions.py``)."""
 KEEP_ALIVE_S = 3600.0
-"""Runtimes close a stream that was silent for four hours."""
+"""Runtimes close a stream that has been idle for four hours."""
 
 
 class Link:
-    """The streams of one process. What is sent after the connection's end is dropped: the output reports that end."""
+    """The streams of one process. Data sent after the connection closes is dropped; the output reports the close."""
 
     def __init__(self, socket: WebSocket) -> None:
         self._socket = socket
         self._outcome: dict[str, object] | None = None
 
     async def output(self) -> AsyncIterator[tuple[int, bytes]]:
-        """(STDOUT or STDERR, bytes) until the process has ended, or the connection is lost."""
+        """Yield (STDOUT or STDERR, bytes) until the process exits or the connection is lost."""
         async for message in self._socket:
             if len(message) > 1 and message[0] in (STDOUT, STDERR):
                 yield message[0], message[1:]
@@ -35,7 +35,7 @@ class Link:
                 return
 
     def exit_code(self) -> int:
-        """The exit code, after the output's end. Raises EngineError if the process could not be run, or is lost."""
+        """Return the exit code once the output is complete. Raises EngineError if the process failed or was lost."""
         try:
             return status.exit_code_of(self._outcome)
         except ValueError as err:
@@ -46,7 +46,7 @@ class Link:
         await self._send(bytes([STDIN]) + data)
 
     async def close_input(self) -> None:
-        """End the input. Version 4 of the protocol cannot say that."""
+        """Close stdin. Version 4 of the protocol does not support this."""
         if self._socket.protocol == V5:
             await self._send(bytes([CLOSE, STDIN]))
 
@@ -59,7 +59,7 @@ class Link:
         await self._socket.close()
 
     async def keep_alive(self) -> None:
-        """Send an empty message now and then."""
+        """Send an empty message periodically."""
         while True:
             await asyncio.sleep(KEEP_ALIVE_S)
             await self._send(b"")
@@ -73,7 +73,7 @@ class Link:
 async def linked(url: str) -> AsyncIterator[Link]:
     """Connect to a URL that Exec or Attach has returned. Raises EngineError, ConnectionError."""
     tls = None
-    if url.startswith("https:"):  # the runtime itself has named the server, and CRI names no authority for it
+    if url.startswith("https:"):  # the runtime itself provided the URL, and CRI specifies no CA for it
         tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         tls.check_hostname, tls.verify_mode = False, ssl.CERT_NONE
     try:

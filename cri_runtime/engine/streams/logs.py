@@ -1,4 +1,4 @@
-"""Reads a container's log. The runtime writes it in CRI's format, whichever driver the container names."""
+"""Reads a container's log. The runtime writes it in CRI's format, regardless of the container's log driver."""
 
 import asyncio
 import os
@@ -21,25 +21,27 @@ from knarr.programs import wait_readable
 from knarr.streams.channels import STDERR, STDOUT
 
 BATCH_BYTES = 64 << 10
-"""How much of the file goes into one batch. A reader that does not read keeps a few batches in memory."""
+"""How much of the file goes into one batch. A stalled client keeps a few batches in memory."""
 POLL_S = 0.2
-"""The pause between reads of a followed log, if the user has no inotify instance left."""
+"""The polling interval for a followed log if the user's inotify instances are exhausted."""
 IN_MODIFY = 2
 
 
 def details_of(options: dict[str, str], labels: dict[str, str], env: list[str]) -> str:
     """Pure: the labels and variables that the log's options select, as ``logs --details`` shows them."""
-    shown = {"tag": options["tag"]} if options.get("tag") else {}
-    variables = {name: value for name, _, value in (each.partition("=") for each in env)}
+    details = {"tag": options["tag"]} if options.get("tag") else {}
+    variables = {name: value for name, _, value in (entry.partition("=") for entry in env)}
     for kind, values in (("labels", labels), ("env", variables)):
         names, pattern = options.get(kind, "").split(","), options.get(f"{kind}-regex")
-        shown |= {name: value for name, value in values.items() if name in names or (pattern and is_in(pattern, name))}
-    return ",".join(f"{quote_plus(name)}={quote_plus(value)}" for name, value in sorted(shown.items()))
+        details |= {
+            name: value for name, value in values.items() if name in names or (pattern and is_in(pattern, name))
+        }
+    return ",".join(f"{quote_plus(name)}={quote_plus(value)}" for name, value in sorted(details.items()))
 
 
 @dataclass(frozen=True)
 class Wanted:
-    """Which entries a client wants, and in which form."""
+    """Which entries a client requests, and in which format."""
 
     streams: Collection[int]
     tail: int = -1
@@ -49,7 +51,7 @@ class Wanted:
     details: str | None = None
 
     def render(self, entry: Entry) -> tuple[int, bytes] | None:
-        """Pure: (stream, bytes) of an entry; None if it is not wanted."""
+        """Pure: the (stream, bytes) of an entry, or None if it is filtered out."""
         stream = STDOUT if entry.stream == "stdout" else STDERR
         if stream not in self.streams:
             return None
@@ -69,26 +71,28 @@ def _nanoseconds(stamp: str) -> int:
 
 
 async def read_log(
-    path: Path, wanted: Wanted, ended: asyncio.Event | None = None
+    path: Path, options: Wanted, ended: asyncio.Event | None = None
 ) -> AsyncGenerator[list[tuple[int, bytes]], None]:
-    """The entries of a log as (stream, bytes), in batches that may be empty. With ``ended`` the log is followed until
-    that is set, or until the time ``wanted.until_ns``."""
+    """Yield the entries of a log as (stream, bytes), in batches that may be empty.
+
+    With ``ended``, follow the log until that event is set or the time ``options.until_ns`` is reached.
+    """
     with ExitStack() as stack:
-        changed = stack.enter_context(_watched(path.parent)) if ended else None
+        changed = stack.enter_context(_watch_directory(path.parent)) if ended else None
         try:
             reader = LogReader(path)
         except FileNotFoundError:  # the container has never run
             return
         stack.callback(reader.close)
-        reader.seek_tail(wanted.tail, parts=True)
+        reader.seek_tail(options.tail, parts=True)
         while True:
-            left_s = (wanted.until_ns - time.time_ns()) / 1e9 if wanted.until_ns else float("inf")
-            is_last = ended is None or ended.is_set() or left_s < 0
+            remaining_s = (options.until_ns - time.time_ns()) / 1e9 if options.until_ns else float("inf")
+            is_last = ended is None or ended.is_set() or remaining_s < 0
             batch, size = [], 0
             for line in reader.lines():
-                size += len(line) + len(wanted.details or "")
-                if (entry := parse(line[:-1])) and (shown := wanted.render(entry)):
-                    batch.append(shown)
+                size += len(line) + len(options.details or "")
+                if (entry := parse(line[:-1])) and (rendered := options.render(entry)):
+                    batch.append(rendered)
                 if size >= BATCH_BYTES:
                     yield batch
                     batch, size = [], 0
@@ -96,11 +100,11 @@ async def read_log(
             yield batch
             if is_last or not (ended and changed):
                 return
-            await first(changed(), ended.wait(), asyncio.sleep(min(left_s, 3600)))
+            await first(changed(), ended.wait(), asyncio.sleep(min(remaining_s, 3600)))
 
 
 @contextmanager
-def _watched(directory: Path) -> Iterator[Callable[[], Any]]:
+def _watch_directory(directory: Path) -> Iterator[Callable[[], Any]]:
     """A coroutine function that waits until a file in ``directory`` has been written to. Source: inotify(7)."""
 
     async def changed() -> None:

@@ -1,4 +1,4 @@
-"""Opens a container's root file system, so that paths can be resolved inside it."""
+"""Opens a container's root filesystem, so that paths can be resolved inside it."""
 
 import os
 import stat
@@ -25,7 +25,7 @@ _DIRECTORY = os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC
 
 @asynccontextmanager
 async def root_of_running(runtime: Runtime, cri_id: str) -> AsyncIterator[int | None]:
-    """The root as the container's processes see it; None if it does not run. Raises CallFailed."""
+    """Open the root as the container's processes see it; None if it is not running. Raises CallFailed."""
     with ExitStack() as stack:
         root = None
         if pid := (await runtime.status(cri_id))[1].get("pid"):
@@ -39,30 +39,32 @@ async def root_of_running(runtime: Runtime, cri_id: str) -> AsyncIterator[int | 
 
 @contextmanager
 def merged(spec: dict[str, Any], binds: Sequence[Bind] = (), writable: bool = False) -> Iterator[int]:
-    """The layers of ``spec`` as one tree, with ``binds`` in it. Only a tree that is not ``writable`` and has no binds
-    may be opened while the container runs. Raises OSError."""
+    """Mount the layers of ``spec`` as one tree, with ``binds`` in it. Raises OSError.
+
+    While the container is running, only a read-only tree without binds may be opened.
+    """
     with ExitStack() as stack:
-        with ThreadPoolExecutor(1, "root") as thread:  # a thread of its own, since it leaves the mount namespace
+        with ThreadPoolExecutor(1, "root") as thread:  # a dedicated thread, because it unshares its mount namespace
             root = thread.submit(stack.enter_context, _mounted(spec, binds, writable)).result()
         yield root
 
 
 @contextmanager
 def _mounted(spec: dict[str, Any], binds: Sequence[Bind], writable: bool) -> Iterator[int]:
-    """Mount the tree in a new namespace of the calling thread. Nobody else sees it, and a crash leaves no mount."""
-    place = Path(tempfile.mkdtemp(prefix="view-", dir=Path(spec["upper"]).parent))  # overlayfs wants the same disk
+    """Mount the tree in a private namespace of the calling thread, so it is invisible and a crash leaves no mount."""
+    scratch = Path(tempfile.mkdtemp(prefix="view-", dir=Path(spec["upper"]).parent))  # overlayfs needs one disk
     try:
         unshare(CLONE_NEWNS)
         mount("", "/", "", MS_REC | MS_PRIVATE)
         for name in ("work", "root"):
-            (place / name).mkdir()
+            (scratch / name).mkdir()
         if writable or binds:
-            mount_overlay(spec["lower"], spec["upper"], str(place / "work"), str(place / "root"))
+            mount_overlay(spec["lower"], spec["upper"], str(scratch / "work"), str(scratch / "root"))
         else:
-            mount_layers([spec["upper"], *spec["lower"]], "", str(place / "root"))
+            mount_layers([spec["upper"], *spec["lower"]], "", str(scratch / "root"))
         with (
             Held(os.open("/proc/thread-self/ns/mnt", os.O_RDONLY | os.O_CLOEXEC)),
-            Held(os.open(place / "root", _DIRECTORY)) as root,
+            Held(os.open(scratch / "root", _DIRECTORY)) as root,
         ):
             for bind in sorted(binds, key=lambda bind: bind[1].count("/")):
                 _bind(root, *bind)
@@ -70,7 +72,7 @@ def _mounted(spec: dict[str, Any], binds: Sequence[Bind], writable: bool) -> Ite
                 make_readonly(root)
             yield root
     finally:
-        remove_tree(place)
+        remove_tree(scratch)
 
 
 def _bind(root: int, source: str, target: str, readonly: bool) -> None:
@@ -83,8 +85,10 @@ def _bind(root: int, source: str, target: str, readonly: bool) -> None:
 
 
 def fill_volumes(spec: dict[str, Any], volumes: Sequence[tuple[str, str]]) -> None:
-    """Copy into new volumes what the image has at their targets: contents, owner and mode. ``volumes``: (target, the
-    host's directory). Raises OSError."""
+    """Populate new volumes with the image's content, owner and mode at their mount points.
+
+    ``volumes`` holds pairs of (target, host directory). Raises OSError.
+    """
     with merged(spec) as root:
         for target, source in volumes:
             _fill(root, target, source)

@@ -1,4 +1,4 @@
-"""The streams of all containers. It follows their lives as a :class:`lifecycle.Observer`."""
+"""The streams of all containers. Follows their lifecycle as a :class:`lifecycle.Observer`."""
 
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Collection
@@ -25,7 +25,7 @@ SAMPLE_S = 1.0
 
 @dataclass(frozen=True)
 class Attach:
-    """What a client asks for when it attaches."""
+    """The options of an attach request."""
 
     outputs: Collection[int]
     stdin: bool
@@ -33,7 +33,7 @@ class Attach:
     logs: bool
     """Send the log first."""
     stream: bool
-    """Stay until the container's end."""
+    """Stay attached until the container exits."""
 
 
 class Streams:
@@ -51,52 +51,56 @@ class Streams:
         return self._consoles[container]
 
     async def before_start(self, container: Container) -> None:
-        """Open the output for the clients that wait."""
+        """Open the output for the waiting clients."""
         await self._console(container).before_start()
 
     def started(self, container: Container) -> None:
-        """Let the clients' input in."""
+        """Start forwarding the clients' input."""
         self._console(container).started()
 
     async def ended(self, container: Container) -> None:
-        """Take the rest of the output, before the sandbox goes."""
+        """Drain the remaining output before the sandbox is stopped."""
         if console := self._consoles.pop(container, None):
             await console.finish()
 
     def removed(self, container: Container) -> None:
-        """End the streams of clients that wait for a start."""
+        """Close the streams of clients that are waiting for a start."""
         self.execs.forget_all_in(container)
         if console := self._consoles.pop(container, None):
             console.close()
 
     @asynccontextmanager
-    async def attached(self, container: Container, how: Attach) -> AsyncIterator[Callable[[Client], Awaitable[None]]]:
-        """Collect a container's output from now on. Yields the function that serves the client, so that the client
-        learns of the attach only when it is in effect."""
+    async def attached(
+        self, container: Container, options: Attach
+    ) -> AsyncIterator[Callable[[Client], Awaitable[None]]]:
+        """Start buffering a container's output, and yield the function that serves the client.
+
+        The caller can then respond to the client only after the attach is in effect.
+        """
         if container.is_paused:
             raise Conflict(f"container {container.id} is paused, unpause the container before attach")
         if container.is_restarting:
             raise Conflict(f"container {container.id} is restarting, wait until the container is running")
         console = self._console(container)
         async with AsyncExitStack() as stack:
-            tap = await stack.enter_async_context(console.tapped(how.outputs)) if how.stream else None
+            tap = await stack.enter_async_context(console.tapped(options.outputs)) if options.stream else None
             self._containers.announce(container, "attach")
-            yield partial(self._serve, container, how, console, tap)
+            yield partial(self._serve, container, options, console, tap)
 
     async def _serve(
-        self, container: Container, how: Attach, console: Console, tap: Tap | None, client: Client
+        self, container: Container, options: Attach, console: Console, tap: Tap | None, client: Client
     ) -> None:
         async def listen() -> None:
             config = container.config
-            if how.stdin and config["OpenStdin"]:
-                if await console.take_input(client, how.keys):
+            if options.stdin and config["OpenStdin"]:
+                if await console.take_input(client, options.keys):
                     return self._containers.announce(container, "detach")
-                if config["Tty"] or not config["StdinOnce"]:  # the container's input stays open, so the client leaves
+                if config["Tty"] or not config["StdinOnce"]:  # the container's stdin stays open, so disconnect
                     return None
             return await client.gone()
 
-        if how.logs:
-            async with aclosing(read_log(container.log_path, Wanted(how.outputs))) as batches:
+        if options.logs:
+            async with aclosing(read_log(container.log_path, Wanted(options.outputs))) as batches:
                 async for batch in batches:
                     for stream, data in batch:
                         await client.write(stream, data)
@@ -110,31 +114,31 @@ class Streams:
         self._containers.announce(container, "resize", height=str(height), width=str(width))
 
     def log_of(
-        self, container: Container, wanted: Wanted, follow: bool
+        self, container: Container, options: Wanted, follow: bool
     ) -> AsyncGenerator[list[tuple[int, bytes]], None]:
-        """See :func:`read_log`. Following ends with the present run."""
+        """See :func:`read_log`. Following stops when the current run exits."""
         if container.host["LogConfig"]["Type"] == "none":
             raise Unsupported("configured logging driver does not support reading")
         ended = self._console(container).ended if follow and container.is_running else None
-        return read_log(container.log_path, wanted, ended)
+        return read_log(container.log_path, options, ended)
 
     async def stats_of(self, container: Container) -> AsyncGenerator[dict[str, Any], None]:
-        """Docker's stats, now and then each second, until the container is removed."""
+        """Yield Docker's stats immediately and then every second, until the container is removed."""
         cgroups, has_network = detect(), container.host["NetworkMode"] != "host"
-        before = usage.sample(cgroups, "", 0, has_network)
+        previous = usage.sample(cgroups, "", 0, has_network)
         removed = self._containers.wait(container, "removed")
         try:
             while not removed.done():
                 now = usage.sample(cgroups, container.cgroup, container.pid, has_network)
                 names = {"name": f"/{container.name}", "id": container.id}
-                yield {**now, "preread": before["read"], "precpu_stats": before["cpu_stats"], **names}
-                before = now
+                yield {**now, "preread": previous["read"], "precpu_stats": previous["cpu_stats"], **names}
+                previous = now
                 await asyncio.wait([removed], timeout=SAMPLE_S)
         finally:
             removed.cancel()
 
     async def top(self, container: Container, ps_args: str) -> dict[str, Any]:
-        """The processes in a container's cgroup. Others may share its process namespace, and do not count."""
+        """List the processes in a container's cgroup, excluding others that share its PID namespace."""
         require_running(container)
         processes = await usage.top(detect().pids(container.cgroup) if container.cgroup else [], ps_args)
         self._containers.announce(container, "top")

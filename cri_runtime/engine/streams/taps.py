@@ -1,4 +1,4 @@
-"""One client of a process's streams: the output that waits for it, and the input that it sends."""
+"""The client side of a process's streams: buffered output, input forwarding and detach keys."""
 
 import asyncio
 import re
@@ -10,7 +10,7 @@ from cri_runtime.engine.errors import BadRequest
 from cri_runtime.engine.streams.links import Link
 
 BACKLOG_BYTES = 256 << 10
-"""The process waits while a client lags by more than this."""
+"""The process is blocked while a client lags by more than this."""
 DEFAULT_KEYS = "ctrl-p,ctrl-q"
 
 
@@ -18,7 +18,7 @@ class Client(Protocol):
     """The connection of a client."""
 
     async def read(self) -> bytes:
-        """The next input; empty at its end."""
+        """Return the next input; empty at EOF."""
 
     async def write(self, stream: int, data: bytes) -> None:
         """Send output of STDOUT or STDERR, waiting while the client is slow. Raises ConnectionError."""
@@ -28,7 +28,7 @@ class Client(Protocol):
 
 
 class Tap:
-    """The output of ``streams`` that one reader has not taken yet."""
+    """The output of ``streams`` that one reader has not consumed yet."""
 
     def __init__(self, streams: Collection[int]) -> None:
         self._streams = streams
@@ -55,13 +55,13 @@ class Tap:
         self._room.set()
 
     def end(self) -> None:
-        """Take no more output. The reader still gets what is there."""
+        """Stop accepting output. The reader still gets the buffered data."""
         self._has_ended = True
         self._changed.set()
         self.lift_limit()
 
     async def __aiter__(self) -> AsyncIterator[tuple[int, bytes]]:
-        """(stream, bytes) until the end."""
+        """Yield (stream, bytes) until the buffer is closed and empty."""
         while self._chunks or not self._has_ended:
             if not self._chunks:
                 self._changed.clear()
@@ -78,9 +78,9 @@ class Tap:
             await client.write(stream, data)
 
 
-async def first(*works: Coroutine[Any, Any, Any]) -> None:
-    """Run all until one ends, and raise its error. The others are cancelled."""
-    tasks = [asyncio.create_task(work) for work in works]
+async def first(*coroutines: Coroutine[Any, Any, Any]) -> None:
+    """Run coroutines until the first one finishes, and raise its error if any. The others are cancelled."""
+    tasks = [asyncio.create_task(work) for work in coroutines]
     try:
         done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
         done.pop().result()
@@ -91,7 +91,7 @@ async def first(*works: Coroutine[Any, Any, Any]) -> None:
 
 
 async def pass_input(client: Client, link: Link, keys: bytes) -> bool:
-    """Pass a client's input on until its end, or until it has the detach ``keys``: then the result is True."""
+    """Forward a client's input until EOF or the detach ``keys``. Return whether the client detached."""
     watcher = DetachKeys(keys)
     while chunk := await client.read():
         passed, is_detached = watcher.feed(chunk)
@@ -118,13 +118,13 @@ def parse_keys(text: str) -> bytes:
 
 
 class DetachKeys:
-    """Finds the detach keys in what is typed. It holds back what may be the beginning of them. Pure."""
+    """Detects the detach keys in the input. It holds back bytes that may be a prefix of them. Pure."""
 
     def __init__(self, keys: bytes) -> None:
         self._keys, self._matched = keys, 0
 
     def feed(self, data: bytes) -> tuple[bytes, bool]:
-        """(what to pass on, whether the sequence is complete)."""
+        """Return the bytes to forward, and whether the sequence is complete."""
         if not self._keys:
             return data, False
         passed = bytearray()

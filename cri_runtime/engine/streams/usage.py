@@ -15,7 +15,7 @@ from knarr import programs
 TICKS = os.sysconf("SC_CLK_TCK")
 TITLES = ["UID", "PID", "PPID", "C", "STIME", "TTY", "TIME", "CMD"]
 NETWORK_COLUMNS = {"bytes": 0, "packets": 1, "errors": 2, "dropped": 3}
-"""The columns of /proc/net/dev for what a device receives. Those for what it sends are eight further on."""
+"""The receive columns of /proc/net/dev. The transmit columns are offset by eight."""
 IO_LISTS = (
     "io_service_bytes",
     "io_serviced",
@@ -29,7 +29,7 @@ IO_LISTS = (
 
 
 def sample(cgroups: Cgroups, cgroup: str, pid: int, has_network: bool) -> dict[str, Any]:
-    """Docker's stats of this moment. ``pid``: the container's first process; 0 if it does not run."""
+    """Return Docker's current stats. ``pid`` is the container's main process, or 0 if it is not running."""
     usage = cgroups.usage(cgroup) if cgroup and pid else None
     counters = cgroups.counters(cgroup) if usage else {}
     blkio: dict[str, Any] = {f"{name}_recursive": None for name in IO_LISTS}
@@ -62,8 +62,8 @@ def _cpu(usage: Usage | None, counters: dict[str, int]) -> dict[str, Any]:
 
 
 def _memory(usage: Usage, counters: dict[str, int]) -> dict[str, Any]:
-    """The details have their names of cgroup v1 and of v2: clients look for either."""
-    machine = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
+    """Report the details under both their cgroup v1 and v2 names, because clients read either."""
+    host_bytes = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
     details = {
         ("rss", "anon"): usage.rss_bytes,
         ("cache", "file"): counters.get("cache_bytes", 0),
@@ -77,7 +77,7 @@ def _memory(usage: Usage, counters: dict[str, int]) -> dict[str, Any]:
         "max_usage": counters.get("memory_max_bytes", 0),
         "stats": {name: value for names, value in details.items() for name in names},
         "failcnt": counters.get("memory_failures", 0),
-        "limit": min(usage.memory_limit_bytes or machine, machine),
+        "limit": min(usage.memory_limit_bytes or host_bytes, host_bytes),
     }
 
 
@@ -98,9 +98,9 @@ def parse_devices(text: str) -> dict[str, dict[str, int]]:
     rows = {name.strip(): rest.split() for name, _, rest in (line.partition(":") for line in text.splitlines()[2:])}
     return {
         name: {
-            f"{way}_{what}": int(numbers[start + column])
-            for way, start in (("rx", 0), ("tx", 8))
-            for what, column in NETWORK_COLUMNS.items()
+            f"{direction}_{counter}": int(numbers[start + column])
+            for direction, start in (("rx", 0), ("tx", 8))
+            for counter, column in NETWORK_COLUMNS.items()
         }
         for name, numbers in rows.items()
         if name != "lo"
@@ -112,12 +112,12 @@ async def top(pids: list[int], ps_args: str) -> dict[str, Any]:
     if ps_args.strip() in ("", "-ef"):
         return {"Titles": TITLES, "Processes": [row for pid in pids if (row := process_row(pid))]}
     try:
-        done = await programs.run(["ps", *ps_args.split()])
+        result = await programs.run(["ps", *ps_args.split()])
     except FileNotFoundError:
         raise Unsupported("options for top need 'ps' on the host (Debian's package procps)") from None
-    if done.returncode:
-        raise EngineError(f"ps: {done.stderr.decode(errors='replace').partition(chr(10))[0]}")
-    return parse_ps(done.stdout.decode(errors="replace"), pids)
+    if result.returncode:
+        raise EngineError(f"ps: {result.stderr.decode(errors='replace').partition(chr(10))[0]}")
+    return parse_ps(result.stdout.decode(errors="replace"), pids)
 
 
 def parse_ps(text: str, pids: list[int]) -> dict[str, Any]:
@@ -125,33 +125,33 @@ def parse_ps(text: str, pids: list[int]) -> dict[str, Any]:
     header, _, lines = text.partition("\n")
     if "PID" not in (titles := header.split()):
         raise EngineError("Couldn't find PID field in ps output")
-    column, wanted = titles.index("PID"), [[str(pid)] for pid in pids]
+    column, pid_cells = titles.index("PID"), [[str(pid)] for pid in pids]
     rows = (line.split(None, len(titles) - 1) for line in lines.splitlines())
-    return {"Titles": titles, "Processes": [row for row in rows if row[column : column + 1] in wanted]}
+    return {"Titles": titles, "Processes": [row for row in rows if row[column : column + 1] in pid_cells]}
 
 
 def process_row(pid: int) -> list[str]:
     """A process as a row of ``ps -ef``; empty when it is gone. Source: proc(5)."""
     try:
         fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
-        words = Path(f"/proc/{pid}/cmdline").read_bytes().replace(b"\0", b" ").decode(errors="replace").strip()
+        cmdline = Path(f"/proc/{pid}/cmdline").read_bytes().replace(b"\0", b" ").decode(errors="replace").strip()
         name = Path(f"/proc/{pid}/comm").read_text().strip()
         uid = Path(f"/proc/{pid}").stat().st_uid
     except OSError:
         return []
     used = (int(fields[11]) + int(fields[12])) // TICKS
     age = time.clock_gettime(time.CLOCK_BOOTTIME) - int(fields[19]) / TICKS
-    began = time.localtime(time.time() - age)
+    started = time.localtime(time.time() - age)
     minutes, seconds = divmod(used, 60)
     return [
         _user(uid),
         str(pid),
         fields[1],
         str(int(100 * used / age) if age > 0 else 0),
-        time.strftime("%H:%M" if age < 86400 else "%b%d", began),
+        time.strftime("%H:%M" if age < 86400 else "%b%d", started),
         "?" if fields[4] == "0" else f"pts/{int(fields[4]) & 0xFF}",
         f"{minutes // 60:02d}:{minutes % 60:02d}:{seconds:02d}",
-        words or f"[{name}]",
+        cmdline or f"[{name}]",
     ]
 
 

@@ -1,4 +1,4 @@
-"""Read the parts of an ELF file that say which libraries it loads (System V gABI, chapters 4 and 5). Pure.
+"""Read the parts of an ELF file that list the libraries it loads (System V gABI, chapters 4 and 5). Pure.
 
 pyelftools was considered, but it reads all of ELF and DWARF, and only four tags of one segment are needed here.
 """
@@ -62,8 +62,8 @@ class _Reader:
         tags = [tag for s in segments if s.kind == _PT_DYNAMIC for tag in self._tags(s)]
         strings = next((self._offset(segments, value) for tag, value in tags if tag == _DT_STRTAB), 0)
 
-        def values(wanted: int) -> tuple[str, ...]:
-            return tuple(self._text(strings + value) for tag, value in tags if tag == wanted)
+        def values(tag_type: int) -> tuple[str, ...]:
+            return tuple(self._text(strings + value) for tag, value in tags if tag == tag_type)
 
         return Elf(
             self._bits,
@@ -106,7 +106,7 @@ class _Reader:
         for s in segments:
             if s.kind == _PT_LOAD and s.vaddr <= vaddr < s.vaddr + s.filesz:
                 return vaddr - s.vaddr + s.offset
-        raise ValueError(f"address {vaddr:#x} is in no segment")
+        raise ValueError(f"address {vaddr:#x} is not in any segment")
 
     def _text(self, offset: int) -> str:
         self._file.seek(offset)

@@ -48,7 +48,7 @@ Node = Directory | Link | HostFile | Text
 
 
 class Layout:
-    """The files of an image by path (absolute, no trailing slash). The first file added at a path stays."""
+    """The files of an image by path (absolute, no trailing slash). The first file added at a path wins."""
 
     def __init__(self) -> None:
         self.nodes: dict[str, Node] = {}
@@ -64,38 +64,38 @@ class Layout:
 
         Returns the real path. Raises HostProgramError if it does not exist or is neither a file nor a directory.
         """
-        done, todo, links = "", list(reversed(_components(path))), 0
+        resolved, todo, links = "", list(reversed(_components(path))), 0
         while todo:
             name = todo.pop()
             if name == "..":
-                done = done.rpartition("/")[0]
+                resolved = resolved.rpartition("/")[0]
                 continue
-            here = f"{done}/{name}"
-            target = _readlink(here)
+            current = f"{resolved}/{name}"
+            target = _readlink(current)
             if target is None:
-                done = here
+                resolved = current
                 continue
             links += 1
             if links > _LINKS_MAX:
                 raise HostProgramError(f"{path}: too many symbolic links")
-            self.put(here, Link(target))
-            done = "" if target.startswith("/") else done
+            self.put(current, Link(target))
+            resolved = "" if target.startswith("/") else resolved
             todo.extend(reversed(_components(target)))
-        self._copy(done, path)
-        return done
+        self._copy(resolved, path)
+        return resolved
 
-    def add_tree(self, path: str, wanted: Callable[[str, str], bool] = lambda folder, name: True) -> Iterator[str]:
-        """Add a directory and the files below it that ``wanted(folder, name)`` selects. Yield the files' real paths."""
-        for folder, folders, files in os.walk(self.add(path)):
-            folders[:] = sorted(name for name in folders if wanted(folder, name))
+    def add_tree(self, path: str, select: Callable[[str, str], bool] = lambda parent, name: True) -> Iterator[str]:
+        """Add a directory and the files below it that ``select(parent, name)`` accepts. Yield their real paths."""
+        for parent, subdirs, files in os.walk(self.add(path)):
+            subdirs[:] = sorted(name for name in subdirs if select(parent, name))
             for name in sorted(files):
-                if wanted(folder, name) and _exists(f"{folder}/{name}"):
-                    yield self.add(f"{folder}/{name}")
-            for name in folders:
-                if os.path.islink(f"{folder}/{name}"):  # noqa: PTH114
-                    self.put(f"{folder}/{name}", Link(os.readlink(f"{folder}/{name}")))  # noqa: PTH115
+                if select(parent, name) and _exists(f"{parent}/{name}"):
+                    yield self.add(f"{parent}/{name}")
+            for name in subdirs:
+                if os.path.islink(f"{parent}/{name}"):  # noqa: PTH114
+                    self.put(f"{parent}/{name}", Link(os.readlink(f"{parent}/{name}")))  # noqa: PTH115
                 else:
-                    self.put(f"{folder}/{name}", Directory())
+                    self.put(f"{parent}/{name}", Directory())
 
     def _copy(self, real: str, path: str) -> None:
         try:

@@ -36,17 +36,17 @@ class Libraries:
 
     def __init__(self, cache: Path = CACHE) -> None:
         self._cache = _read_cache(cache)
-        self._elves: dict[str, Elf | None] = {}
+        self._elf_by_path: dict[str, Elf | None] = {}
 
     def elf(self, path: str) -> Elf | None:
         """The dynamic section of a file; None if it is not an ELF file."""
-        if path not in self._elves:
+        if path not in self._elf_by_path:
             try:
                 with open(path, "rb") as file:  # noqa: PTH123 (thousands of strings)
-                    self._elves[path] = read_elf(file)
+                    self._elf_by_path[path] = read_elf(file)
             except OSError:
-                self._elves[path] = None
-        return self._elves[path]
+                self._elf_by_path[path] = None
+        return self._elf_by_path[path]
 
     def closure(self, objects: Iterable[str], extra: Iterable[str] = ()) -> Closure:
         """Everything that ``objects`` (absolute paths) load, including themselves and their dynamic linkers.
@@ -60,24 +60,24 @@ class Libraries:
             search.want_optional(name)
         return Closure(frozenset(search.paths), tuple(search.missing), search.used_cache)
 
-    def find(self, name: str, wanted: Elf, directories: Iterable[str]) -> tuple[str, bool] | None:
-        """The file that an object like ``wanted`` loads for ``name``, and whether only the cache leads to it."""
+    def find(self, name: str, loader: Elf, directories: Iterable[str]) -> tuple[str, bool] | None:
+        """The file that an object like ``loader`` loads for ``name``, and whether only the cache lists it."""
         candidates = [f"{d}/{name}" for d in directories]
-        defaults = [f"{d}/{name}" for d in default_directories(wanted)]
+        defaults = [f"{d}/{name}" for d in default_directories(loader)]
         for path in candidates:
-            if self._fits(path, wanted):
+            if self._fits(path, loader):
                 return path, False
         for path in self._cache.get(name, ()):
-            if self._fits(path, wanted):
+            if self._fits(path, loader):
                 return path, path not in defaults
         for path in defaults:
-            if self._fits(path, wanted):
+            if self._fits(path, loader):
                 return path, False
         return None
 
-    def _fits(self, path: str, wanted: Elf) -> bool:
+    def _fits(self, path: str, loader: Elf) -> bool:
         candidate = self.elf(path)
-        return candidate is not None and (candidate.bits, candidate.machine) == (wanted.bits, wanted.machine)
+        return candidate is not None and (candidate.bits, candidate.machine) == (loader.bits, loader.machine)
 
 
 class _Search:
@@ -99,9 +99,11 @@ class _Search:
             self.paths.add(elf.interpreter)
         rpath = () if elf.runpath else (*_expand(elf.rpath, real), *inherited)
         for name in elf.needed:
-            self._want(name, path, elf, (*rpath, *_expand(elf.runpath, real)), rpath)
+            self._load_needed(name, path, elf, (*rpath, *_expand(elf.runpath, real)), rpath)
 
-    def _want(self, name: str, path: str, elf: Elf, directories: tuple[str, ...], rpath: tuple[str, ...]) -> None:
+    def _load_needed(
+        self, name: str, path: str, elf: Elf, directories: tuple[str, ...], rpath: tuple[str, ...]
+    ) -> None:
         if "/" in name:
             library: tuple[str, bool] | None = (name, False) if self._libraries.elf(name) else None
         else:
@@ -152,7 +154,7 @@ def _cache_entries(data: bytes) -> Iterator[tuple[str, str]]:
     _, count, _ = _CACHE_HEADER.unpack_from(data)
     for number in range(count):
         _, key, value, _, hwcap = _CACHE_ENTRY.unpack_from(data, _CACHE_HEADER.size + number * _CACHE_ENTRY.size)
-        if hwcap == 0:  # other entries are for certain processors only
+        if hwcap == 0:  # other entries are only for specific CPUs
             yield _cstring(data, key), _cstring(data, value)
 
 

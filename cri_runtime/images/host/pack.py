@@ -31,7 +31,7 @@ from cri_runtime.images.manifest import (
 from cri_runtime.images.reference import normalize
 from cri_runtime.images.store import ImageStore
 
-_OPENED_LATER = {"libc.so.6": ("libnss_files.so.2", "libnss_dns.so.2", "libgcc_s.so.1")}
+_DLOPENED = {"libc.so.6": ("libnss_files.so.2", "libnss_dns.so.2", "libgcc_s.so.1")}
 """Libraries that others open by name at run time."""
 _DATA = {
     "libtinfo": tuple(f"/lib/terminfo/{t[0]}/{t}" for t in ("xterm", "xterm-256color", "linux", "vt100", "screen")),
@@ -62,7 +62,7 @@ def plan_image(programs: Sequence[str], include: Sequence[str] = (), search: str
     A shell and tar are included if the host has them.
     """
     if not programs and not include:
-        raise HostProgramError("name a program to pack, for instance python3")
+        raise HostProgramError("specify a program to pack, for example python3")
     paths = [find_program(name, search) for name in programs]
     packer = _Packer(search)
     for program in paths:
@@ -104,7 +104,7 @@ class _Packer:
             self.layout.put(f"/usr/local/bin/{program.name}", Link(path))
 
     def add_applets(self, busybox: Program) -> None:
-        """Add a link for each program in a busybox, except where the image already has a file of that name."""
+        """Add a link for each BusyBox applet, unless the image already has a file with that name."""
         real = Path(busybox.path).resolve()
         for name in applets_of(busybox):
             self.layout.put(str(real.with_name(name)), Link(real.name))
@@ -115,10 +115,10 @@ class _Packer:
             real = self.layout.add(path)
             if self._libraries.elf(real) is None:
                 self._add_interpreter(real)
-        closure = self._libraries.closure(paths, _OPENED_LATER["libc.so.6"])
+        closure = self._libraries.closure(paths, _DLOPENED["libc.so.6"])
         if closure.missing and strict:
-            name, wanted_by = closure.missing[0]
-            raise HostProgramError(f"{wanted_by} needs the library {name}, which is not on this host")
+            name, needed_by = closure.missing[0]
+            raise HostProgramError(f"{needed_by} needs the library {name}, which is not on this host")
         for path in sorted(closure.paths):
             self.layout.add(path)
             self._add_data(os.path.basename(path))  # noqa: PTH119
@@ -128,7 +128,7 @@ class _Packer:
     def include(self, path: str) -> None:
         """Add a file or directory that the user has chosen, with the libraries of the programs in it."""
         if not path.startswith("/"):
-            raise HostProgramError(f'"{path}": what to include is named by its absolute path')
+            raise HostProgramError(f'"{path}": a path to include must be absolute')
         real = self.layout.add(path)
         files = [*self.layout.add_tree(path)] if os.path.isdir(real) else [real]  # noqa: PTH112
         objects = [file for file in files if self._libraries.elf(file) is not None]
@@ -149,9 +149,9 @@ class _Packer:
             return
         self._scripts.add(script)
         self.add_objects([words[0]])
-        wanted = next((w for w in words[1:] if not w.startswith("-") and "=" not in w), None)
-        if os.path.basename(words[0]) == "env" and wanted:  # noqa: PTH119
-            self.add_program(find_program(wanted, self._search))
+        command = next((w for w in words[1:] if not w.startswith("-") and "=" not in w), None)
+        if os.path.basename(words[0]) == "env" and command:  # noqa: PTH119
+            self.add_program(find_program(command, self._search))
         elif is_python(Program(os.path.basename(words[0]), words[0])):  # noqa: PTH119
             self.add_program(Program(os.path.basename(words[0]), words[0]))  # noqa: PTH119
 

@@ -1,4 +1,4 @@
-"""Find the programs that a user names, and their kind: ELF file, script, busybox, or Python behind a shim or venv."""
+"""Find the programs that a user specifies, and their kind: ELF file, script, BusyBox, or Python via a shim or venv."""
 
 import json
 import os
@@ -12,9 +12,9 @@ from cri_runtime.images.errors import HostProgramError
 
 DEFAULT_PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 _PYTHON = re.compile(r"python(?:\d+(?:\.\d+)?)?\Z")
-_ASK_TIMEOUT_S = 30.0
+_QUERY_TIMEOUT_S = 30.0
 _SHEBANG_BYTES_MAX = 256
-_QUESTION = """
+_QUERY_SCRIPT = """
 import json, os, sys
 print(json.dumps({"program": sys._base_executable or sys.executable, "library": os.path.dirname(os.__file__),
                   "path": sys.path, "tag": sys.implementation.cache_tag}))
@@ -32,7 +32,7 @@ class Program:
 
 @dataclass(frozen=True)
 class PythonHome:
-    """The real paths of a Python interpreter and its standard library, also if a shim or venv was named."""
+    """The real paths of a Python interpreter and its standard library, even if a shim or venv was specified."""
 
     program: str
     library: str
@@ -44,7 +44,7 @@ class PythonHome:
 def find_program(name: str, search: str) -> Program:
     """Find ``name`` on the search path; an absolute path is used directly. Raises HostProgramError."""
     if "/" in name and not name.startswith("/"):
-        raise HostProgramError(f'"{name}": give a name to search for, or an absolute path')
+        raise HostProgramError(f'"{name}": specify a name to search for, or an absolute path')
     path = shutil.which(name, path=search or DEFAULT_PATH)
     if path is None or not Path(path).is_file():
         where = "" if name.startswith("/") else f" in {search or DEFAULT_PATH}"
@@ -63,32 +63,32 @@ def ask_python(program: Program, search: str) -> PythonHome:
     It runs isolated from the environment and from installed packages. Raises HostProgramError.
     """
     try:
-        done = subprocess.run(
-            [program.path, "-I", "-S", "-c", _QUESTION],
+        result = subprocess.run(
+            [program.path, "-I", "-S", "-c", _QUERY_SCRIPT],
             env={"PATH": search or DEFAULT_PATH, "HOME": os.environ.get("HOME", "/root")},
             cwd="/",
             stdin=subprocess.DEVNULL,
             capture_output=True,
             text=True,
-            timeout=_ASK_TIMEOUT_S,
+            timeout=_QUERY_TIMEOUT_S,
             check=True,
         )
-        answer = json.loads(done.stdout)
-        return PythonHome(answer["program"], answer["library"], tuple(answer["path"]), answer["tag"])
+        info = json.loads(result.stdout)
+        return PythonHome(info["program"], info["library"], tuple(info["path"]), info["tag"])
     except subprocess.CalledProcessError as err:
         lines = err.stderr.strip().splitlines() or [f"exit code {err.returncode}"]
-        raise HostProgramError(f"{program.path} does not say where its library is: {lines[-1]}") from err
+        raise HostProgramError(f"cannot determine the library path of {program.path}: {lines[-1]}") from err
     except (OSError, subprocess.TimeoutExpired, ValueError, KeyError) as err:
-        raise HostProgramError(f"{program.path} does not say where its library is: {err}") from err
+        raise HostProgramError(f"cannot determine the library path of {program.path}: {err}") from err
 
 
 def applets_of(busybox: Program) -> list[str]:
-    """The names of the programs in a busybox. Raises HostProgramError if it does not list them."""
+    """The names of a BusyBox's applets. Raises HostProgramError if it does not list them."""
     try:
-        done = subprocess.run([busybox.path, "--list"], capture_output=True, text=True, check=True)
+        result = subprocess.run([busybox.path, "--list"], capture_output=True, text=True, check=True)
     except (OSError, subprocess.CalledProcessError) as err:
-        raise HostProgramError(f"{busybox.path} does not say which programs it is: {err}") from err
-    return done.stdout.split()
+        raise HostProgramError(f"cannot list the applets of {busybox.path}: {err}") from err
+    return result.stdout.split()
 
 
 def interpreter_of(path: str) -> list[str]:

@@ -8,7 +8,7 @@ from cri_runtime.images.host.layout import Layout
 from cri_runtime.images.host.libraries import Libraries
 from cri_runtime.images.host.programs import PythonHome
 
-_LEFT_OUT = frozenset(
+_EXCLUDED = frozenset(
     [
         "test",
         "tests",
@@ -23,17 +23,17 @@ _LEFT_OUT = frozenset(
         "dist-packages",
     ]
 )
-_LEFT_OUT_PREFIXES = ("config-", "_test", "_tkinter.", "xxlimited", "_xxtestfuzz", "_ctypes_test.")
+_EXCLUDED_PREFIXES = ("config-", "_test", "_tkinter.", "xxlimited", "_xxtestfuzz", "_ctypes_test.")
 
 
 def add_python(layout: Layout, home: PythonHome, libraries: Libraries) -> Iterator[str]:
     """Add the standard library, and yield its extension modules. The caller adds the libraries that these load.
 
-    Extension modules that cannot be loaded on this host are left out. Compiled modules are included if they fit the
-    interpreter: without them every container would compile the modules again at each start.
+    Extension modules that cannot be loaded on this host are omitted. Compiled modules are included if they match the
+    interpreter; otherwise every container would compile the modules again at each start.
     """
-    for folder in (home.library, *_outside(home)):
-        for path in layout.add_tree(folder, lambda at, name: _wanted(at, name, home, libraries)):
+    for directory in (home.library, *_outside(home)):
+        for path in layout.add_tree(directory, lambda parent, name: _wanted(parent, name, home, libraries)):
             if path.endswith(".so"):
                 yield path
 
@@ -44,20 +44,20 @@ def _outside(home: PythonHome) -> list[str]:
     return [p for p in home.search_path if p != inside[0] and not p.startswith(inside[1]) and Path(p).is_dir()]
 
 
-def _wanted(folder: str, name: str, home: PythonHome, libraries: Libraries) -> bool:
-    if name in _LEFT_OUT or name.startswith(_LEFT_OUT_PREFIXES) or name.endswith((".a", ".exe")):
+def _wanted(directory: str, name: str, home: PythonHome, libraries: Libraries) -> bool:
+    if name in _EXCLUDED or name.startswith(_EXCLUDED_PREFIXES) or name.endswith((".a", ".exe")):
         return False
-    if folder.endswith("/__pycache__"):
-        return _compiled_fits(folder, name, home)
+    if directory.endswith("/__pycache__"):
+        return _is_usable_bytecode(directory, name, home)
     if name.endswith(".so"):
-        return not libraries.closure([f"{folder}/{name}"]).missing
+        return not libraries.closure([f"{directory}/{name}"]).missing
     return True
 
 
-def _compiled_fits(folder: str, name: str, home: PythonHome) -> bool:
-    """Whether a file is an unoptimised compiled module of this interpreter, and its source is included."""
+def _is_usable_bytecode(directory: str, name: str, home: PythonHome) -> bool:
+    """Whether a file is an unoptimized compiled module of this interpreter, and its source is included."""
     stem, _, ending = name.partition(".")
     source = f"{stem}.py"
-    if ending != f"{home.cache_tag}.pyc" or source in _LEFT_OUT or source.startswith(_LEFT_OUT_PREFIXES):
+    if ending != f"{home.cache_tag}.pyc" or source in _EXCLUDED or source.startswith(_EXCLUDED_PREFIXES):
         return False
-    return os.path.exists(f"{os.path.dirname(folder)}/{source}")  # noqa: PTH110, PTH120
+    return os.path.exists(f"{os.path.dirname(directory)}/{source}")  # noqa: PTH110, PTH120

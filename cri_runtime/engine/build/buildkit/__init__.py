@@ -1,1 +1,1 @@
-"""BuildKit's protocol, as far as Dockerfiles need it. The engine loads this package when a client first uses it."""
+"""The subset of the BuildKit protocol that Dockerfile builds need. The engine imports this package on first use."""

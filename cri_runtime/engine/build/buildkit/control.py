@@ -1,8 +1,8 @@
-"""The services on ``/grpc``: BuildKit's Control, and the gateway through which clients ask for a Dockerfile's build.
+"""The services on ``/grpc``: BuildKit's Control service, and the gateway through which clients request a build.
 
-A client makes three calls at once for a build, all with its ref. ``Control.Solve`` names the outputs, and lasts until
-they are written. ``Control.Status`` streams the progress. The gateway's ``Solve`` builds, and its ``Return`` lets
-``Control.Solve`` go on.
+A client makes three concurrent calls for a build, all with the same ref. ``Control.Solve`` specifies the outputs and
+returns when they are written. ``Control.Status`` streams the progress. The gateway's ``Solve`` runs the build, and its
+``Return`` unblocks ``Control.Solve``.
 """
 
 import asyncio
@@ -33,9 +33,9 @@ from protos.buildkit import buildkit_pb2 as bk
 from protos.knarr import images_pb2 as pb
 
 VERSION = bk.Version(package="knarr", version="v0.13.0")
-"""The oldest BuildKit that has all the calls here."""
+"""The oldest BuildKit version that has all the calls implemented here."""
 _ERRORS = (*FAILURES, ImageError, grpc.aio.AioRpcError)
-"""What a build may raise without being wrong itself."""
+"""Expected build errors, which are reported to the client."""
 _CONTROL, _GATEWAY = "moby.buildkit.v1.Control", "moby.buildkit.v1.frontend.LLBBridge"
 _GATEWAY_CAPS = (
     *("solve.base", "return", "returnmap", "proto.refarray", "reference.output", "frontend.inputs"),
@@ -46,10 +46,10 @@ _WORKER = "org.mobyproject.buildkit.worker"
 
 
 async def serve(engine: Engine, transport: Any, chunks: AsyncIterator[bytes]) -> None:
-    """Serve one connection until it ends. ``chunks`` is what the client sends."""
-    async with AsyncExitStack() as kept:
+    """Serve one connection until it closes. ``chunks`` is the data from the client."""
+    async with AsyncExitStack() as cleanup:
         server = new_server()
-        server.add_generic_rpc_handlers(_Services(engine, kept).handlers())
+        server.add_generic_rpc_handlers(_Services(engine, cleanup).handlers())
         await session.run(server.new_protocol(), transport, chunks)
 
 
@@ -63,14 +63,14 @@ class _Job:
         self.feed = Feed()
         self.remotes: dict[str, remotes.Remote] = {}
         self.kept = AsyncExitStack()
-        """Removes the image after its export, if the user has asked only for files."""
+        """Removes the image after the export if the user requested only files."""
 
 
 class _Services:
-    """The calls of one connection. ``kept`` closes with it."""
+    """The RPC handlers of one connection. ``cleanup`` closes with the connection."""
 
-    def __init__(self, engine: Engine, kept: AsyncExitStack) -> None:
-        self._engine, self._kept = engine, kept
+    def __init__(self, engine: Engine, cleanup: AsyncExitStack) -> None:
+        self._engine, self._cleanup = engine, cleanup
         self._jobs: defaultdict[str, _Job] = defaultdict(_Job)
 
     def handlers(self) -> list[Any]:
@@ -92,7 +92,9 @@ class _Services:
             "StatFile": _method(unary, self._stat_file, bk.FileRequest),
             "Return": _method(unary, self._return, bk.ReturnRequest),
         }
-        return [grpc.method_handlers_generic_handler(*each) for each in ((_CONTROL, control), (_GATEWAY, gateway))]
+        return [
+            grpc.method_handlers_generic_handler(*service) for service in ((_CONTROL, control), (_GATEWAY, gateway))
+        ]
 
     # --- builds
 
@@ -114,22 +116,24 @@ class _Services:
                 image_id = returned.result.ref.id
             if image_id in job.remotes:
                 raise Unsupported(options.NO_LLB)
-            if not image_id:  # the client has only asked what the engine can do, or read a file
+            if not image_id:  # the client only queried the capabilities or read a file
                 return bk.SolveResponse()
             exporters = Exporters(self._engine, job.feed, request.exporters)
             client = await session.find(request.session)
             return bk.SolveResponse(exported=await exporters.export(client, image_id))
 
     async def _build(self, job: _Job, gateway: bk.GatewayRequest) -> str:
-        request, given = await asyncio.wait_for(asyncio.shield(job.request), session.WAIT_S), gateway.options
-        options.check_frontend(gateway.frontend, given)
+        request, frontend_options = await asyncio.wait_for(asyncio.shield(job.request), session.WAIT_S), gateway.options
+        options.check_frontend(gateway.frontend, frontend_options)
         if request.source_policy_session and await (await session.find(request.source_policy_session)).has_policy():
             support.refuse_policies()
         job.feed.warn(*support.check_solve(request, gateway))
-        start = options.start_of(given, gateway.inputs)
-        kept = job.kept if request.exporters else self._kept  # without outputs, other targets may build on it
-        await Exporters(self._engine, job.feed, request.exporters).prepare(start, kept)
-        return await Frontend(self._engine, await session.find(request.session), job.feed, start, given).build()
+        start = options.start_of(frontend_options, gateway.inputs)
+        cleanup = job.kept if request.exporters else self._cleanup  # without outputs, other targets may build on it
+        await Exporters(self._engine, job.feed, request.exporters).prepare(start, cleanup)
+        return await Frontend(
+            self._engine, await session.find(request.session), job.feed, start, frontend_options
+        ).build()
 
     async def _status(self, request: bk.Id, call: Call) -> None:
         async for status in self._jobs[request.id].feed:
@@ -162,7 +166,7 @@ class _Services:
         return bk.StatResponse(file=bk.File(path=request.path.encode(), mode=0o644, size=size))
 
     async def _evaluate(self, request: bk.Empty, call: Call) -> bk.Empty:
-        """BuildKit builds a result only when it is needed. Here it is built already."""
+        """Do nothing: BuildKit evaluates results lazily, but here the result is already built."""
         return bk.Empty()
 
     async def _return(self, request: bk.ReturnRequest, call: Call) -> bk.Empty:
@@ -174,12 +178,12 @@ class _Services:
         return self._jobs[dict(call.invocation_metadata()).get("buildkit-controlapi-buildid", "")]
 
     async def _session(self, requests: AsyncIterator[bk.Bytes], call: Call) -> None:
-        """A session within a call, which ``buildx bake`` opens for a directory that several targets share."""
+        """Serve a session inside a call. ``buildx bake`` opens one for a directory that several targets share."""
         tunnel = _Tunnel()
         session_id = dict(call.invocation_metadata()).get(session.ID_HEADER, "")
 
         async def receive() -> None:
-            await session.hold(session_id, tunnel, (each.data async for each in requests))
+            await session.hold(session_id, tunnel, (message.data async for message in requests))
             tunnel.close()
 
         async def send() -> None:
@@ -225,7 +229,7 @@ class _Services:
 
 
 class _Tunnel(asyncio.Queue[bytes]):
-    """The part of a transport that a caller uses. An empty item ends the queue."""
+    """The subset of a transport that an HTTP/2 caller uses. An empty item marks the end of the stream."""
 
     write = asyncio.Queue.put_nowait
 
@@ -263,7 +267,7 @@ def _record(entry: pb.CacheEntry) -> bk.CacheRecord:
 
 
 def _method(kind: Any, handler: Any, request: Any) -> Any:
-    """A method for the server, whose errors reach the client in words."""
+    """Create an RPC method handler that reports expected errors to the client."""
 
     async def guarded(message: Any, call: Call) -> Any:
         try:

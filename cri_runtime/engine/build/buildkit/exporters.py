@@ -1,4 +1,4 @@
-"""``--output``: names and pushes a built image, or sends it to the client as a directory or an archive."""
+"""``--output``: tags and pushes a built image, or sends it to the client as a directory or an archive."""
 
 from collections.abc import AsyncGenerator, Sequence
 from contextlib import AsyncExitStack, ExitStack, aclosing
@@ -24,40 +24,44 @@ _SEND = "/moby.filesync.v1.FileSend/DiffCopy"
 class Exporters:
     """The outputs of one build."""
 
-    def __init__(self, engine: Engine, feed: Feed, wanted: Sequence[bk.Exporter]) -> None:
-        self._engine, self._feed, self._wanted = engine, feed, wanted
+    def __init__(self, engine: Engine, feed: Feed, exporters: Sequence[bk.Exporter]) -> None:
+        self._engine, self._feed, self._exporters = engine, feed, exporters
 
     @property
     def tags(self) -> list[str]:
-        """The names of the image. An archive has those of the store, so they count, too."""
-        return list(dict.fromkeys(name for exporter in self._wanted for name in _names(exporter)))
+        """The tags of the image. Archive names count too, because an archive gets its tags from the store."""
+        return list(dict.fromkeys(name for exporter in self._exporters for name in _names(exporter)))
 
     @property
     def keeps_image(self) -> bool:
         """Whether the image stays in the store."""
-        return bool(self.tags) or any(exporter.type in _IMAGES for exporter in self._wanted)
+        return bool(self.tags) or any(exporter.type in _IMAGES for exporter in self._exporters)
 
-    async def prepare(self, start: pb.BuildStart, kept: AsyncExitStack) -> None:
-        """Set the tags of a build. An image that is not an output goes when ``kept`` closes. Raises Unsupported."""
+    async def prepare(self, start: pb.BuildStart, cleanup: AsyncExitStack) -> None:
+        """Set the tags of a build. An image that is not an output is removed with ``cleanup``. Raises Unsupported."""
         self._check(start.platform)
-        start.tags[:] = self.tags if self.keeps_image else [await kept.enter_async_context(temporary_tag(self._engine))]
+        start.tags[:] = (
+            self.tags if self.keeps_image else [await cleanup.enter_async_context(temporary_tag(self._engine))]
+        )
 
     def _check(self, platforms: str) -> None:
-        for exporter in self._wanted:
+        for exporter in self._exporters:
             self._feed.warn(*check_exporter(exporter))
             if exporter.type in _FILES and "," in platforms:
-                raise Unsupported(f"--output type={exporter.type} takes one platform here: build them one by one")
+                raise Unsupported(
+                    f"--output type={exporter.type} supports one platform: build each platform separately"
+                )
 
     async def export(self, client: Session, image_id: str) -> dict[str, str]:
         """Write all outputs, and return what ``--metadata-file`` shows."""
-        facts = {}
+        metadata = {}
         if self.keeps_image:
             await announce(self._engine, image_id, self.tags)
-            facts = {"containerimage.digest": image_id, "containerimage.config.digest": image_id}
-            facts["image.name"] = ",".join(self.tags)
-        for number, exporter in enumerate(self._wanted):
+            metadata = {"containerimage.digest": image_id, "containerimage.config.digest": image_id}
+            metadata["image.name"] = ",".join(self.tags)
+        for number, exporter in enumerate(self._exporters):
             if exporter.type in _IMAGES:
-                facts |= await self._image(client, exporter, image_id)
+                metadata |= await self._image(client, exporter, image_id)
             elif exporter.type in _FILES:
                 chunks = self._engine.images.Export(pb.ExportRequest(image=image_id))
                 await self._send(client, number, _FILES[exporter.type], chunks)
@@ -65,10 +69,10 @@ class Exporters:
                 request = pb.SaveRequest(images=_names(exporter) or [image_id], format=_ARCHIVES[exporter.type])
                 title = f"exporting to {exporter.type} image format"
                 await self._send(client, number, title, self._engine.images.Save(request))
-        return facts
+        return metadata
 
     async def _image(self, client: Session, exporter: bk.Exporter, image_id: str) -> dict[str, str]:
-        facts = {}
+        metadata = {}
         with self._feed.step("exporting to image") as step:
             step.transfer(f"writing image {image_id}", is_done=True)
             for name in _names(exporter):
@@ -79,16 +83,18 @@ class Exporters:
                         async for progress in messages:
                             step.blob(progress)
                     step.transfer(f"pushing manifest for {name}@{progress.result}", is_done=True)
-                    facts["containerimage.digest"] = progress.result
-        return facts
+                    metadata["containerimage.digest"] = progress.result
+        return metadata
 
     async def _send(self, client: Session, number: int, title: str, chunks: AsyncGenerator[pb.Chunk, None]) -> None:
-        is_directory = self._wanted[number].type == "local"
+        is_directory = self._exporters[number].type == "local"
         message, options = bk.Packet if is_directory else bk.Bytes, {"buildkit_attachable_exporter_id": [str(number)]}
         with self._feed.step(title), client.stream(_SEND, message, **options) as stream, ExitStack() as opened:
             async with aclosing(chunks):
                 if is_directory:
-                    await files.send(stream, await spooled(self._engine, opened, (each.data async for each in chunks)))
+                    await files.send(
+                        stream, await spooled(self._engine, opened, (chunk.data async for chunk in chunks))
+                    )
                     return
                 async for chunk in chunks:
                     await stream.write(bk.Bytes(data=chunk.data))

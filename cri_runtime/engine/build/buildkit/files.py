@@ -1,4 +1,4 @@
-"""Transfers directories from and to a client, with the protocol of fsutil. On this side they are tar archives."""
+"""Directory transfer to and from a client with the fsutil protocol. The engine stores directories as tar archives."""
 
 import itertools
 import os
@@ -20,14 +20,14 @@ from protos.buildkit import buildkit_pb2 as bk
 # The bits of Go's fs.FileMode.
 _DIRECTORY, _SYMLINK = 1 << 31, 1 << 27
 _SPECIAL = 1 << 26 | 1 << 25 | 1 << 24 | 1 << 21 | 1 << 19
-"""Devices, pipes, sockets and what Go does not know. A context has none of them."""
+"""Devices, pipes, sockets and irregular files. They are omitted from a build context."""
 _FLAGS = {0o4000: 1 << 23, 0o2000: 1 << 22, 0o1000: 1 << 20}
 _REPORT_BYTES = 4 << 20
 
 
 @dataclass
 class _Gap:
-    """The part of the archive that waits for a file's content: ``[at, end)``."""
+    """The range ``[at, end)`` of the archive that is reserved for a file's content."""
 
     name: str
     at: int
@@ -42,10 +42,10 @@ async def receive(
     only: Iterable[str] = (),
     without: Iterable[str] = (),
 ) -> None:
-    """Write a directory of the client to ``spool``, as a tar archive. ``report`` is as ``Step.transfer``.
+    """Write a client directory to ``spool`` as a tar archive. ``report`` is called like ``Step.transfer``.
 
-    The client applies the patterns ``only`` and ``without``. It sends several files at once, so each is written to the
-    place that its size reserves for it. Raises BuildError, AioRpcError, OSError.
+    The client applies the patterns ``only`` and ``without``. It sends several files concurrently, so each is written to
+    a range reserved for its size. Raises BuildError, AioRpcError, OSError.
     """
     fd, end, received, is_listed = spool.fileno(), 0, 0, False
     gaps: dict[int, _Gap] = {}
@@ -79,18 +79,18 @@ async def receive(
 
 
 def _fill(fd: int, gaps: dict[int, _Gap], packet: bk.Packet) -> None:
-    """Write a part of a file. A file that has grown is cut to the size in its header."""
+    """Write a chunk of a file. A file that has grown is truncated to the size in its header."""
     gap, data = gaps.get(packet.id), packet.data
     if gap is not None and data:
         gap.at += os.pwrite(fd, data[: gap.end - gap.at], gap.at)
     elif gap is None or gaps.pop(packet.id).at < gap.end:
         name = gap.name if gap else f"file number {packet.id}"
-        raise BuildError(0, f"the client cannot read {name}, or the file became shorter meanwhile")
+        raise BuildError(0, f"the client cannot read {name}, or the file was truncated during the transfer")
 
 
 def _entry(file: bk.File) -> tarfile.TarInfo:
     entry = tarfile.TarInfo(os.fsdecode(file.path))
-    entry.mode = file.mode & 0o777 | sum(bit for bit, theirs in _FLAGS.items() if file.mode & theirs)
+    entry.mode = file.mode & 0o777 | sum(bit for bit, go_bit in _FLAGS.items() if file.mode & go_bit)
     entry.mtime, entry.linkname = file.mtime_ns // 10**9, os.fsdecode(file.link)
     if file.mode & _DIRECTORY:
         entry.type = tarfile.DIRTYPE
@@ -122,7 +122,7 @@ async def send(stream: Stream, spool: IO[bytes]) -> None:
 
 
 def _file(entry: tarfile.TarInfo) -> bk.File:
-    mode = entry.mode & 0o777 | sum(theirs for bit, theirs in _FLAGS.items() if entry.mode & bit)
+    mode = entry.mode & 0o777 | sum(go_bit for bit, go_bit in _FLAGS.items() if entry.mode & bit)
     return bk.File(
         path=os.fsencode(entry.name),
         mode=mode | _DIRECTORY * entry.isdir() | _SYMLINK * entry.issym(),
@@ -138,14 +138,14 @@ async def _finish(stream: Stream) -> None:
 
 
 async def end_call(stream: Stream) -> None:
-    """Send no more, and wait for the client's verdict. Raises AioRpcError."""
+    """Half-close the stream and wait for the client's status. Raises AioRpcError."""
     await stream.done_writing()
     async for _ in stream:
         pass
 
 
 def decompress(archive: IO[bytes], target: IO[bytes]) -> None:
-    """Write an archive to ``target`` without its compression. Blocks. Raises ImageError, OSError."""
+    """Decompress an archive to ``target``. Blocks. Raises ImageError, OSError."""
     from cri_runtime.build.archives import decompressed
     from cri_runtime.images.layer import LayerReader
 
@@ -159,19 +159,19 @@ def read(spool: IO[bytes], *paths: str) -> list[bytes | None]:
     spool.seek(0)
     try:
         with tarfile.open(fileobj=spool, mode="r:") as archive:
-            entries = {_normal(entry.name): entry for entry in archive}
-            return [_maybe_content(archive, entries.get(_normal(path))) for path in paths]
+            entries = {_normalize(entry.name): entry for entry in archive}
+            return [_maybe_content(archive, entries.get(_normalize(path))) for path in paths]
     except tarfile.TarError as err:
         raise BuildError(0, f"the build context is not a tar archive: {err}") from err
 
 
-def _normal(path: str) -> str:
+def _normalize(path: str) -> str:
     return posixpath.normpath("/" + path.lstrip("/"))
 
 
 def _maybe_content(archive: tarfile.TarFile, entry: tarfile.TarInfo | None) -> bytes | None:
     try:
         file = archive.extractfile(entry) if entry else None
-    except (KeyError, RecursionError):  # a link that leads nowhere
+    except (KeyError, RecursionError):  # a dangling or circular link
         return None
     return file.read(BYTES_MAX + 1) if file else None

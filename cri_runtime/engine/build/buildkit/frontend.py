@@ -1,4 +1,4 @@
-"""Builds a Dockerfile, as BuildKit's frontend ``dockerfile.v0`` does: fetch what it needs, then run the builder."""
+"""The equivalent of BuildKit's ``dockerfile.v0`` frontend: fetches the inputs of a build, then runs the builder."""
 
 import asyncio
 import posixpath
@@ -33,7 +33,7 @@ from protos.knarr import images_pb2 as pb
 
 _AT_LINE = re.compile(r"Dockerfile:(\d+): (.*)", re.DOTALL)
 _UPLOADS = "buildkit-session"
-"""The host in the URL of an archive that the client has on its stdin."""
+"""The host name in the URL of an archive that the client reads from its stdin."""
 
 
 class LineFailed(EngineError):
@@ -45,29 +45,31 @@ class LineFailed(EngineError):
 
 
 class Frontend:
-    """One build. It completes ``start``, whose ``contexts`` are still BuildKit's. ``options`` say where files are."""
+    """One build. It completes ``start``, whose ``contexts`` are in BuildKit's format. ``options`` locate the files."""
 
     def __init__(
         self, engine: Engine, client: session.Session, feed: Feed, start: pb.BuildStart, options: Mapping[str, str]
     ) -> None:
         self._engine, self._client, self._feed = engine, client, feed
         self._start, self._options = start, options
-        self._used = AsyncExitStack()
-        self._opened = self._used.enter_context(ExitStack())
+        self._cleanup = AsyncExitStack()
+        self._open_files = self._cleanup.enter_context(ExitStack())
         self._bases: dict[str, ImageConfig] = {}
-        self._contexts = {name.lower().removesuffix(":latest"): place for name, place in start.contexts.items()}
+        self._contexts = {name.lower().removesuffix(":latest"): source for name, source in start.contexts.items()}
         start.contexts.clear()
 
     async def build(self, archive: AsyncIterable[bytes] | None = None) -> str:
-        """Build the image and return its id. ``archive`` is the context, unless the options name it."""
-        async with self._used:
+        """Build the image and return its ID. ``archive`` is the context, unless the options specify one."""
+        async with self._cleanup:
             steps = None
             try:
-                context = await self._maybe_whole_context(archive)
+                context = await self._maybe_context_archive(archive)
                 ignore = await self._read_dockerfile(context)
-                needs = await self._needs()
+                needs = await self._plan_inputs()
                 if context is None and needs.paths:
-                    context = await self._directory("context", "[internal] load build context", needs.paths, ignore)
+                    context = await self._receive_directory(
+                        "context", "[internal] load build context", needs.paths, ignore
+                    )
                 await self._add_secrets(needs)
                 steps = Instructions(self._feed, needs.steps)
                 return await self._run(self._start, context, steps)
@@ -92,14 +94,14 @@ class Frontend:
 
     # --- files
 
-    async def _maybe_whole_context(self, archive: AsyncIterable[bytes] | None) -> IO[bytes] | None:
-        """The context as a plain tar archive; None if it is a directory of the client."""
+    async def _maybe_context_archive(self, archive: AsyncIterable[bytes] | None) -> IO[bytes] | None:
+        """Return the context as an uncompressed tar archive, or None if it is a client directory."""
         url = self._options.get("context", "")
         if archive is None and not url:
             return None
         with self._feed.step("[internal] load remote build context"):
-            file = await (building.spooled(self._engine, self._opened, archive) if archive else self._fetch(url))
-            plain = building.new_spool(self._engine, self._opened)
+            file = await (building.spooled(self._engine, self._open_files, archive) if archive else self._fetch(url))
+            plain = building.new_spool(self._engine, self._open_files)
             if (dockerfile := building.maybe_dockerfile(file)) is not None:
                 self._start.dockerfile = dockerfile
             else:
@@ -107,31 +109,33 @@ class Frontend:
             return plain
 
     async def _fetch(self, url: str) -> IO[bytes]:
-        place = urlsplit(url)
-        if place.netloc != _UPLOADS:
-            return await building.fetch(self._engine, self._opened, url)
+        parts = urlsplit(url)
+        if parts.netloc != _UPLOADS:
+            return await building.fetch(self._engine, self._open_files, url)
         method = "/moby.upload.v1.Upload/Pull"
-        with self._client.stream(method, bk.Bytes, urlpath=[place.path], urlhost=[_UPLOADS]) as stream:
-            return await building.spooled(self._engine, self._opened, (each.data async for each in stream))
+        with self._client.stream(method, bk.Bytes, urlpath=[parts.path], urlhost=[_UPLOADS]) as stream:
+            return await building.spooled(self._engine, self._open_files, (message.data async for message in stream))
 
     async def _read_dockerfile(self, context: IO[bytes] | None) -> Ignore | None:
         """Add the Dockerfile to the request. Return the rules of its own .dockerignore, if it has one."""
         if self._start.dockerfile:
             return None
         path = self._start.dockerfile_path
-        folder, name = posixpath.split(path)
-        paths = path, posixpath.join(folder, name.lower()) if name == "Dockerfile" else path, path + DOCKERIGNORE
+        directory, name = posixpath.split(path)
+        paths = path, posixpath.join(directory, name.lower()) if name == "Dockerfile" else path, path + DOCKERIGNORE
         with self._feed.step(f"[internal] load build definition from {path}") as step:
             if context is None or "dockerfilekey" in self._options:
                 context = await self._receive(self._options.get("dockerfilekey", "dockerfile"), step, paths)
-            text, small, ignore = await asyncio.to_thread(files.read, context, *paths)
-        if text is None and small is None:
+            text, lowercase_text, ignore = await asyncio.to_thread(files.read, context, *paths)
+        if text is None and lowercase_text is None:
             raise BuildError(0, f"failed to read dockerfile: open {path}: no such file or directory")
-        self._start.dockerfile = text or small or b""
+        self._start.dockerfile = text or lowercase_text or b""
         return None if ignore is None else Ignore.read(ignore, paths[2])
 
-    async def _directory(self, name: str, title: str, paths: set[str], ignore: Ignore | None = None) -> IO[bytes]:
-        """The ``paths`` in a directory of the client. Without ``ignore`` its .dockerignore applies."""
+    async def _receive_directory(
+        self, name: str, title: str, paths: set[str], ignore: Ignore | None = None
+    ) -> IO[bytes]:
+        """Receive ``paths`` from a client directory. Without ``ignore``, the directory's .dockerignore applies."""
         if ignore is None:
             with self._feed.step(f"{title.partition('] ')[0]}] load {DOCKERIGNORE}") as step:
                 ignore = Ignore.read(
@@ -141,15 +145,15 @@ class Frontend:
             return await self._receive(name, step, () if EVERYTHING in paths else sorted(paths), ignore.patterns)
 
     async def _receive(self, name: str, step: Step, only: Iterable[str], without: Iterable[str] = ()) -> IO[bytes]:
-        shared = self._options.get(f"local-sessionid:{name}")  # one session has a directory for several builds
+        shared = self._options.get(f"local-sessionid:{name}")  # a session that serves a directory to several builds
         client = await session.find(shared) if shared else self._client
-        spool = building.new_spool(self._engine, self._opened)
+        spool = building.new_spool(self._engine, self._open_files)
         await files.receive(client, name, spool, partial(step.transfer, f"transferring {name}:"), only, without)
         return spool
 
     # --- images, secrets and agents
 
-    async def _needs(self) -> Needs:
+    async def _plan_inputs(self) -> Needs:
         """Plan the build for each platform, and provide the images that it uses."""
         start, needs = self._start, Needs()
         dockerfile = parser.parse(start.dockerfile)
@@ -159,15 +163,17 @@ class Frontend:
             plan = plan_build(instructions, args, start.target, platform, dockerfile.escape, self._contexts)
             platforms = {stage.base: stage.platform for stage in plan.stages}
             missing = [name for name in plan.images if name not in self._bases]
-            await gather([self._provide(name, platforms.get(name) or text) for name in missing])
+            await gather([self._ensure_image(name, platforms.get(name) or text) for name in missing])
             needs.add(plan, self._bases, args, dockerfile.escape)
         return needs
 
-    async def _provide(self, name: str, platform: str) -> None:
-        """Make sure that the store has an image, or a named context as an image."""
+    async def _ensure_image(self, name: str, platform: str) -> None:
+        """Ensure that the store has an image, or an image created from a named context."""
         key = name.lower().removesuffix(":latest")
-        place = self._contexts.get(key, IMAGE + name)
-        image = place.removeprefix(IMAGE) if place.startswith(IMAGE) else await self._image_of(key, place)
+        source = self._contexts.get(key, IMAGE + name)
+        image = (
+            source.removeprefix(IMAGE) if source.startswith(IMAGE) else await self._create_context_image(key, source)
+        )
         if key in self._contexts:
             self._start.contexts[key] = image
         request = pb.InspectRequest(image=image)
@@ -202,30 +208,30 @@ class Frontend:
         return image_id
 
     async def _maybe_login(self, registry: str) -> pb.Auth | None:
-        """The login for a registry, which the builder then has, too."""
+        """Return the credentials for a registry, and add them to the build request."""
         logins = self._start.logins
         if registry not in logins and (login := await self._client.maybe_login(registry)):
             logins[registry].CopyFrom(login)
         return logins.get(registry)
 
-    async def _image_of(self, name: str, place: str) -> str:
+    async def _create_context_image(self, name: str, source: str) -> str:
         """Create an image with the files of a named context, until the end of the build. Return its id."""
         title = f"[context {name}] load from client"
-        if place.startswith("local:"):
-            archive = await self._directory(place.removeprefix("local:"), title, {EVERYTHING})
+        if source.startswith("local:"):
+            archive = await self._receive_directory(source.removeprefix("local:"), title, {EVERYTHING})
         else:
-            with self._feed.step(f"[context {name}] {place}"):
-                archive = await self._fetch(place)
-        tag = await self._used.enter_async_context(building.temporary_tag(self._engine))
+            with self._feed.step(f"[context {name}] {source}"):
+                archive = await self._fetch(source)
+        tag = await self._cleanup.enter_async_context(building.temporary_tag(self._engine))
         return await self._run(pb.BuildStart(dockerfile=b"FROM scratch\nCOPY . /\n", tags=[tag]), archive)
 
     async def _add_secrets(self, needs: Needs) -> None:
-        """Add the secrets and ssh agents that the client has. The builder names a required one that is missing."""
+        """Add the secrets and SSH agents that the client provides. The builder reports missing required ones."""
         for name in needs.secrets:
             if (secret := await self._client.maybe_secret(name)) is not None:
                 self._start.secrets[name] = secret
         for name in needs.agents:
             if await self._client.has_agent(name):
-                path = Path(self._used.enter_context(tempfile.TemporaryDirectory(prefix="knarr-ssh-")), "agent")
-                await self._used.enter_async_context(self._client.agent(name, path))
+                path = Path(self._cleanup.enter_context(tempfile.TemporaryDirectory(prefix="knarr-ssh-")), "agent")
+                await self._cleanup.enter_async_context(self._client.agent(name, path))
                 self._start.agents[name] = str(path)

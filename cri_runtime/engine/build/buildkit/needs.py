@@ -1,7 +1,7 @@
-"""Finds out what a build needs from its client, before it begins. Pure.
+"""Determines which client inputs a build needs before it starts. Pure.
 
-BuildKit asks the client for each file, secret and agent when a step needs it. The runtime's builder gets them with the
-request, and a client cannot list what it has.
+BuildKit requests each file, secret and agent from the client when a step needs it. The runtime's builder receives them
+with the request instead, and a client cannot list what it provides.
 """
 
 import posixpath
@@ -18,12 +18,12 @@ from cri_runtime.images.manifest import ImageConfig
 
 EVERYTHING = "."
 _PLAIN_PATH = re.compile(r"(?!.*\*\*)[\w./*?@+=,-]+")
-"""A path that means the same as a pattern of the client's filter."""
+"""Matches paths that can be used unchanged as patterns of the client's filter."""
 
 
 @dataclass
 class Needs:
-    """What the steps of a build use."""
+    """The client inputs that the steps of a build use."""
 
     paths: set[str] = field(default_factory=set)
     """Paths and globs in the context, or ``EVERYTHING``."""
@@ -34,10 +34,10 @@ class Needs:
 
     def add(self, plan: Plan, bases: Mapping[str, ImageConfig], args: Mapping[str, str], escape: str) -> None:
         """Add the needs of a plan. ``bases`` has the configs of its images, by name. Raises BuildError."""
-        ends: dict[int, StageState] = {}
+        final_states: dict[int, StageState] = {}
         for stage in plan.stages:
             if isinstance(stage.base, int):
-                config, variables = ends[stage.base].config, ends[stage.base].variables
+                config, variables = final_states[stage.base].config, final_states[stage.base].variables
             else:
                 config, variables = bases.get(stage.base, ImageConfig()), {}
             state = begin(StageState(config, args, plan.global_args, escape, variables))
@@ -47,7 +47,7 @@ class Needs:
                 if action is not None:
                     self.steps[stage.title] += 1
                     self._add_action(action)
-            ends[stage.number] = state
+            final_states[stage.number] = state
 
     def _add_action(self, action: Action) -> None:
         for source in _context_sources(action):
@@ -60,6 +60,6 @@ class Needs:
 
 def _context_sources(action: Action) -> Iterator[str]:
     if isinstance(action, CopyFiles) and not action.from_:
-        yield from (each for each in action.sources if not (is_url(each) or parse_repository(each)))
+        yield from (source for source in action.sources if not (is_url(source) or parse_repository(source)))
     if isinstance(action, RunCommand):
         yield from (mount.source for mount in action.mounts if mount.kind == "bind" and not mount.from_)

@@ -8,7 +8,7 @@ from protos.buildkit import buildkit_pb2 as bk
 from protos.knarr import images_pb2 as pb
 
 IMAGE = "docker-image://"
-NO_LLB = "this engine builds Dockerfiles only, and no raw LLB: use a builder of 'docker buildx create' for this build"
+NO_LLB = "this engine builds Dockerfiles only, not raw LLB: create a builder with 'docker buildx create' for this build"
 
 
 def check_frontend(frontend: str, options: Mapping[str, str]) -> None:
@@ -20,11 +20,11 @@ def check_frontend(frontend: str, options: Mapping[str, str]) -> None:
     if not name.partition("@")[0].rpartition("/")[2].startswith("dockerfile"):
         raise Unsupported(f'this engine builds Dockerfiles only, and cannot run the frontend "{name}"')
     if call := options.get("requestid", "").removeprefix("frontend."):
-        raise Unsupported(f'this engine only builds, and has no method "{call}": leave out --call and --check')
+        raise Unsupported(f'this engine does not support the method "{call}": omit --call and --check')
 
 
 def start_of(options: Mapping[str, str], inputs: Mapping[str, bk.Definition]) -> pb.BuildStart:
-    """The request, without files and secrets. Its ``contexts`` are ``local:NAME``, URLs and ``docker-image://NAME``.
+    """Create the request, without files and secrets. ``contexts`` are ``local:NAME``, URLs or ``docker-image://NAME``.
 
     Raises BadRequest, Unsupported.
     """
@@ -32,7 +32,7 @@ def start_of(options: Mapping[str, str], inputs: Mapping[str, bk.Definition]) ->
         raise Unsupported(NO_LLB)
     shm_size = options.get("shm-size", "0")
     if not shm_size.isdecimal():
-        raise BadRequest(f'shm-size is a number of bytes, not "{shm_size}"')
+        raise BadRequest(f'shm-size must be a number of bytes, not "{shm_size}"')
     return pb.BuildStart(
         dockerfile_path=options.get("filename") or "Dockerfile",
         build_args=_below("build-arg:", options),
@@ -45,7 +45,7 @@ def start_of(options: Mapping[str, str], inputs: Mapping[str, bk.Definition]) ->
         network=options.get("force-network-mode"),
         hosts=_items(options.get("add-hosts", "")),
         shm_bytes=int(shm_size),
-        contexts={name: _place(place, inputs) for name, place in _below("context:", options).items()},
+        contexts={name: _resolve_context(source, inputs) for name, source in _below("context:", options).items()},
     )
 
 
@@ -57,10 +57,10 @@ def definition_of(image_id: str) -> bk.Definition:
     return bk.Definition(operations=[source, end], metadata={digest: bk.Empty()})
 
 
-def _place(place: str, inputs: Mapping[str, bk.Definition]) -> str:
-    if not place.startswith("input:"):
-        return place
-    operations = inputs.get(place.removeprefix("input:"), bk.Definition()).operations
+def _resolve_context(source: str, inputs: Mapping[str, bk.Definition]) -> str:
+    if not source.startswith("input:"):
+        return source
+    operations = inputs.get(source.removeprefix("input:"), bk.Definition()).operations
     image = bk.Operation.FromString(operations[0]).source.identifier if len(operations) == 2 else ""
     if not image.startswith(IMAGE):
         raise Unsupported(NO_LLB)

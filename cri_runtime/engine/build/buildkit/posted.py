@@ -34,14 +34,16 @@ async def build(
     """Build from ``remote``, or else from ``body``. The progress is BuildKit's, encoded in JSON lines."""
     feed = Feed()
     feed.warn(*warnings)
-    wanted = [bk.Exporter(type=each["Type"], attributes=each["Attrs"]) for each in outputs]
-    exporters = Exporters(engine, feed, wanted or [bk.Exporter(type="moby", attributes={"name": ",".join(start.tags)})])
+    requested = [bk.Exporter(type=output["Type"], attributes=output["Attrs"]) for output in outputs]
+    exporters = Exporters(
+        engine, feed, requested or [bk.Exporter(type="moby", attributes={"name": ",".join(start.tags)})]
+    )
 
     async def solve() -> str:
-        async with AsyncExitStack() as kept:
-            kept.callback(feed.close)
+        async with AsyncExitStack() as cleanup:
+            cleanup.callback(feed.close)
             client = await session.find(session_id)
-            await exporters.prepare(start, kept)
+            await exporters.prepare(start, cleanup)
             options = {} if remote == _FROM_SESSION else {"context": remote}
             image_id = await Frontend(engine, client, feed, start, options).build(None if remote else body)
             await exporters.export(client, image_id)

@@ -1,4 +1,4 @@
-"""The progress of a build as BuildKit reports it: each step is a vertex, with transfers and logs below it."""
+"""Build progress in BuildKit's format: each step is a vertex with its transfers and logs."""
 
 import asyncio
 import json
@@ -16,27 +16,27 @@ from protos.knarr import images_pb2 as pb
 CANCELLED = "context canceled"
 """Clients show a step with this error as CANCELED."""
 _LOGS_MAX = 64
-"""Lines in one message. A line may have 64 KiB, and a client takes 16 MiB."""
-_SHOWN = ("FROM", "RUN", "COPY", "ADD", "WORKDIR")
+"""The maximum number of lines per message. A line may be 64 KiB long, and a client accepts 16 MiB."""
+_VISIBLE_INSTRUCTIONS = ("FROM", "RUN", "COPY", "ADD", "WORKDIR")
 _UNUSED_ARGS = "no ARG takes"
 """BuildKit has no such warning, and its clients add arguments of their own."""
 
 
 class Feed:
-    """The messages of one build, until its client reads them."""
+    """The queue of a build's status messages that the client has not read yet."""
 
     def __init__(self) -> None:
-        self._waiting: deque[bk.Status] = deque()
+        self._pending: deque[bk.Status] = deque()
         self._changed = asyncio.Event()
         self._is_closed = False
         self._warned: set[str] = set()
 
     def next(self) -> bk.Status:
-        """The message that takes further news."""
-        if not self._waiting or len(self._waiting[-1].logs) >= _LOGS_MAX:
-            self._waiting.append(bk.Status())
+        """Return the message to append further updates to."""
+        if not self._pending or len(self._pending[-1].logs) >= _LOGS_MAX:
+            self._pending.append(bk.Status())
         self._changed.set()
-        return self._waiting[-1]
+        return self._pending[-1]
 
     def warn(self, *texts: str) -> None:
         """Add warnings, each only once. They get a step of their own, because clients drop a warning without one."""
@@ -58,14 +58,14 @@ class Feed:
         step.end()
 
     def close(self) -> None:
-        """End the iteration after the messages that wait."""
+        """Stop the iteration after the pending messages."""
         self._is_closed = True
         self._changed.set()
 
     async def __aiter__(self) -> AsyncIterator[bk.Status]:
-        while self._waiting or not self._is_closed:
-            if self._waiting:
-                yield self._waiting.popleft()
+        while self._pending or not self._is_closed:
+            if self._pending:
+                yield self._pending.popleft()
             else:
                 self._changed.clear()
                 await self._changed.wait()
@@ -81,7 +81,7 @@ class Step:
         feed.next().vertexes.append(self.vertex)
 
     def transfer(self, name: str, current: int = 0, total: int = 0, is_done: bool = False) -> None:
-        """Show a line below the step, or change it. It is done with the step at the latest."""
+        """Add or update a transfer line below the step. It completes with the step at the latest."""
         transfer = self._transfers.setdefault(name, bk.Transfer(id=name, vertex=self.vertex.digest, started=_now()))
         transfer.MergeFrom(bk.Transfer(current=current, total=total, time=_now()))
         if is_done:
@@ -100,7 +100,7 @@ class Step:
         self._feed.next().logs.add(vertex=self.vertex.digest, time=_now(), stream=1 + is_stderr, text=text)
 
     def end(self, error: str = "") -> None:
-        """End the step."""
+        """Mark the step and its transfers as completed."""
         for name in list(self._transfers):
             self.transfer(name, is_done=True)
         self.vertex.MergeFrom(bk.Vertex(completed=_now(), error=error))
@@ -108,23 +108,23 @@ class Step:
 
 
 class Instructions:
-    """Shows the messages of the runtime's builder. ``totals`` has the number of steps of each stage."""
+    """Converts the builder's messages to steps. ``totals`` holds the number of steps in each stage."""
 
     def __init__(self, feed: Feed, totals: Mapping[str, int]) -> None:
         self._feed, self._totals = feed, totals
-        self._begun: Counter[tuple[str, str]] = Counter()
+        self._started: Counter[tuple[str, str]] = Counter()
         self._running: dict[str, tuple[Step, int]] = {}
         """Each step and its line in the Dockerfile, by the builder's id."""
         self.exit_text = ""
-        """The error of the first command that has failed, in BuildKit's words."""
+        """The error of the first failed command, in BuildKit's format."""
 
     def show(self, progress: pb.Progress) -> None:
-        """Take one message."""
+        """Process one message from the builder."""
         step, _ = self._running.get(progress.id, (None, 0))
         match progress.status:
-            case "running" if (keyword := progress.text.split()[0].upper()) in _SHOWN:
+            case "running" if (keyword := progress.text.split()[0].upper()) in _VISIBLE_INSTRUCTIONS:
                 step = Step(self._feed, self._name(progress))
-                if keyword == "FROM":  # the builder reports no end of it
+                if keyword == "FROM":  # the builder does not report its completion
                     step.end()
                 else:
                     self._running[progress.id] = step, progress.line
@@ -142,21 +142,21 @@ class Instructions:
                 self._feed.warn(progress.text)
 
     def fail(self, line: int, error: str) -> None:
-        """End the step of that line with an error, and the others as cancelled."""
-        for step, its_line in self._running.values():
-            step.end(error if its_line == line else CANCELLED)
+        """Mark the step at ``line`` as failed and the other steps as cancelled."""
+        for step, step_line in self._running.values():
+            step.end(error if step_line == line else CANCELLED)
 
     def _name(self, progress: pb.Progress) -> str:
         """``[linux/arm64 builder 2/5] RUN make``: the platform if there are several, and likewise the stage."""
         platform, stage = progress.id.rpartition(" ")[0], progress.stage
-        self._begun[platform, stage] += 1
+        self._started[platform, stage] += 1
         title = stage if not stage.isdecimal() else f"stage-{stage}" if len(self._totals) > 1 else ""
-        count = f"{self._begun[platform, stage]}/{self._totals.get(stage, '?')}"
+        count = f"{self._started[platform, stage]}/{self._totals.get(stage, '?')}"
         return f"[{' '.join(filter(None, (platform, title, count)))}] {progress.text}"
 
 
 def reason_of(err: BaseException) -> str:
-    """The text of an error, for the client."""
+    """Format an error for the client."""
     if isinstance(err, asyncio.CancelledError):
         return CANCELLED
     return redacted(failure.details if (failure := failure_of(err)) else str(err))

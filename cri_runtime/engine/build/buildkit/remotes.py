@@ -1,4 +1,4 @@
-"""The only LLB that the engine solves: one URL or git repository, of which the client wants to read a file.
+"""The only LLB that the engine solves: a URL or git repository from which the client reads a file.
 
 buildx does so for ``-f URL``, and to look for a policy in a remote context.
 """
@@ -18,7 +18,7 @@ CAPABILITIES = (
     *("source.git.fullurl", "source.git.httpauth", "source.git.subdir", "source.git.keepgitdir"),
     *("source.git.knownsshhosts", "source.git.mountsshsock", "source.git.checksum"),
 )
-"""What a client requires of the engine before it sends such LLB."""
+"""The capabilities that a client requires before it sends such LLB."""
 
 
 class Remote:
@@ -26,7 +26,7 @@ class Remote:
 
     def __init__(self, definition: bk.Definition) -> None:
         """Raises Unsupported for other LLB."""
-        operations = [bk.Operation.FromString(each) for each in definition.operations[:-1]]  # the last names the result
+        operations = [bk.Operation.FromString(data) for data in definition.operations[:-1]]  # the last names the result
         source = operations[0].source if operations else bk.Operation.Source()
         address, _, fragment = source.identifier.partition("#")
         is_http = address.startswith(("http://", "https://"))
@@ -41,12 +41,12 @@ class Remote:
     async def read(self, engine: Engine, path: str) -> bytes:
         """The content of a file. Raises NotFound, BuildError, OSError."""
         if path not in self._contents:
-            with ExitStack() as opened:
-                file = await building.fetch(engine, opened, self._url)
+            with ExitStack() as stack:
+                file = await building.fetch(engine, stack, self._url)
                 if (content := building.maybe_dockerfile(file)) is not None:
                     self._contents[path] = content if path.lstrip("/") == self._name else None
                 else:
-                    plain = building.new_spool(engine, opened)
+                    plain = building.new_spool(engine, stack)
                     await asyncio.to_thread(files.decompress, file, plain)
                     [self._contents[path]] = await asyncio.to_thread(files.read, plain, path)
         if (content := self._contents[path]) is None:

@@ -27,21 +27,21 @@ _sessions: dict[str, "asyncio.Future[Session]"] = {}
 
 
 class Session(Channel):
-    """The calls to one client. They raise AioRpcError."""
+    """A gRPC channel to one client. Calls raise AioRpcError."""
 
     def __init__(self, caller: Caller | None) -> None:
         """``caller`` is None for a build without a session."""
         super().__init__("client")
-        self._only = caller
+        self._session_caller = caller
 
     async def _connect(self) -> Caller:
-        if self._only is None or not self._only.is_open:
+        if self._session_caller is None or not self._session_caller.is_open:
             raise ConnectionError("the client has no session")
-        return self._only
+        return self._session_caller
 
     @contextmanager
     def stream(self, method: str, message: Any, **options: Iterable[str]) -> Iterator[Stream]:
-        """A call with two streams of ``message``, until the end of the block. ``options`` become its metadata."""
+        """Open a bidirectional stream of ``message`` for the block. ``options`` become its metadata."""
         metadata: list[tuple[str, str]] = []
         for name, values in options.items():
             key, texts = name.replace("_", "-"), list(values)
@@ -55,22 +55,22 @@ class Session(Channel):
             stream.cancel()
 
     async def maybe_secret(self, name: str) -> bytes | None:
-        """The value of a secret; None if the client has not given it."""
-        answer = await self._maybe_ask("/moby.buildkit.secrets.v1.Secrets/GetSecret", name, bk.Bytes)
-        return None if answer is None else answer.data
+        """Return the value of a secret, or None if the client does not provide it."""
+        response = await self._maybe_call("/moby.buildkit.secrets.v1.Secrets/GetSecret", name, bk.Bytes)
+        return None if response is None else response.data
 
     async def maybe_login(self, registry: str) -> pb.Auth | None:
-        """The client's login for a registry, as image names spell it."""
+        """Return the client's credentials for a registry. ``registry`` is spelled as in image names."""
         host = "registry-1.docker.io" if registry == "docker.io" else registry
-        answer = await self._maybe_ask("/moby.filesync.v1.Auth/Credentials", host, bk.Credentials)
-        if answer is None or not answer.secret:
+        response = await self._maybe_call("/moby.filesync.v1.Auth/Credentials", host, bk.Credentials)
+        if response is None or not response.secret:
             return None
-        if answer.username:
-            return pb.Auth(username=answer.username, password=answer.secret)
-        return pb.Auth(identity_token=answer.secret)
+        if response.username:
+            return pb.Auth(username=response.username, password=response.secret)
+        return pb.Auth(identity_token=response.secret)
 
     async def has_agent(self, name: str) -> bool:
-        """Whether the client has given an ssh agent."""
+        """Whether the client provides an SSH agent."""
         return await self._accepts("/moby.sshforward.v1.SSH/CheckAgent", name)
 
     async def has_policy(self) -> bool:
@@ -82,13 +82,13 @@ class Session(Channel):
 
     @asynccontextmanager
     async def agent(self, name: str, path: Path) -> AsyncIterator[None]:
-        """Serve a socket at ``path`` that leads to one of the client's ssh agents, during the block."""
+        """Serve a socket at ``path`` that forwards to one of the client's SSH agents, during the block."""
 
         async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
             options = {"buildkit.ssh.id": [name]}
             with (
                 closing(writer),
-                suppress(OSError, grpc.aio.AioRpcError),  # the command sees the end of its connection
+                suppress(OSError, grpc.aio.AioRpcError),  # the command sees its connection close
                 self.stream("/moby.sshforward.v1.SSH/ForwardAgent", bk.Bytes, **options) as stream,
             ):
                 await stream.write(bk.Bytes())  # begins the call before two tasks use it
@@ -99,17 +99,17 @@ class Session(Channel):
 
     async def _accepts(self, method: str, name: str) -> bool:
         try:
-            return await self._maybe_ask(method, name, bk.Empty) is not None
+            return await self._maybe_call(method, name, bk.Empty) is not None
         except grpc.aio.AioRpcError as err:
             if err.code() is grpc.StatusCode.UNKNOWN:
                 return False
             raise
 
-    async def _maybe_ask(self, method: str, name: str, answer: Any) -> Any:
-        if self._only is None:
+    async def _maybe_call(self, method: str, name: str, response_type: Any) -> Any:
+        if self._session_caller is None:
             return None
         try:
-            return await self.unary_unary(method, bk.Id.SerializeToString, answer.FromString)(bk.Id(id=name))
+            return await self.unary_unary(method, bk.Id.SerializeToString, response_type.FromString)(bk.Id(id=name))
         except grpc.aio.AioRpcError as err:
             if err.code() in _ABSENT:
                 return None
@@ -142,7 +142,7 @@ async def find(session_id: str) -> Session:
 
 
 async def hold(session_id: str, transport: Any, chunks: AsyncIterator[bytes]) -> None:
-    """Offer a session to builds, until its connection ends. ``chunks`` is what the client sends."""
+    """Make a session available to builds until its connection closes. ``chunks`` is the data from the client."""
     caller = Caller(SILENCE_S, PATIENCE_S)
     waiting = _sessions.setdefault(session_id, asyncio.get_running_loop().create_future())
     if waiting.done():
@@ -155,7 +155,7 @@ async def hold(session_id: str, transport: Any, chunks: AsyncIterator[bytes]) ->
 
 
 async def run(protocol: asyncio.Protocol, transport: Any, chunks: AsyncIterator[bytes]) -> None:
-    """Run one end of HTTP/2 on a connection that began as something else. Its windows limit what waits to be sent."""
+    """Run one side of HTTP/2 on an upgraded connection. Flow control limits the buffered output."""
     protocol.connection_made(transport)
     try:
         async for chunk in chunks:
