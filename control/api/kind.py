@@ -50,7 +50,7 @@ class Kind:
         package: the package of its protobuf messages.
         storage_path: the directory below ``/registry/`` where Kubernetes stores its objects, if not the plural.
         custom: the attributes that only custom kinds have, None for built-in kinds.
-        source: STORED, MEASURED or REVIEW.
+        source: STORED, MEASURED or ANSWERED.
         stored_as: the apiVersion in which its objects are stored, if different. The stored kind has the same name, and
             all its functions apply; this kind's own validations run first.
         to_stored, from_stored: ``(obj)`` returns an object in the other version.
@@ -68,7 +68,7 @@ class Kind:
         on_update: ``(new, old)`` does so for an update, after the old status was restored.
         on_status: ``(new, old, now)`` does so for a status update.
         completion: ``async (registry, obj)`` sets the fields of a new object that depend on objects of other kinds,
-            and returns what it relied on, a ``Basis``. For a REVIEW kind it fills in the result.
+            and returns what it relied on, a ``Basis``. For an ANSWERED kind it fills in the result.
         settlement: ``async (registry, new, old)`` allocates what depends on other objects of the kind, such as an
             address. Those objects do not change until ``new`` is stored. ``old`` is None for a new object, ``new`` for
             a deleted one. Returns the companions: objects to write or delete in the same transaction.

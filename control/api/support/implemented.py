@@ -337,6 +337,7 @@ apiextensions.CustomResourceDefinitionVersion: name served storage deprecationWa
 apiextensions.CustomResourceDefinitionVersion: additionalPrinterColumns
 apiextensions.CustomResourceSubresources: scale
 apiextensions.CustomResourceValidation: openAPIV3Schema
+apiextensions.JSONSchemaProps: xKubernetesIntOrString
 apiextensions.JSONSchemaProps: default xKubernetesPreserveUnknownFields xKubernetesEmbeddedResource xKubernetesMapType
 apiextensions.JSONSchemaProps: xKubernetesValidations xKubernetesListMapKeys xKubernetesListType
 apiextensions.ValidationRule: rule message messageExpression reason fieldPath optionalOldSelf
@@ -376,7 +377,7 @@ apiextensions.CustomResourceDefinitionSpec: preserveUnknownFields
 apiextensions.JSONSchemaProps: id ref type format maximum exclusiveMaximum minimum exclusiveMinimum maxLength minLength
 apiextensions.JSONSchemaProps: pattern maxItems minItems uniqueItems multipleOf enum maxProperties minProperties
 apiextensions.JSONSchemaProps: required items allOf oneOf anyOf not properties additionalProperties patternProperties
-apiextensions.JSONSchemaProps: dependencies additionalItems definitions nullable xKubernetesIntOrString
+apiextensions.JSONSchemaProps: dependencies additionalItems definitions nullable
 core.ConfigMap: immutable
 core.EphemeralContainerCommon: ports resources resizePolicy restartPolicy restartPolicyRules livenessProbe
 core.EphemeralContainerCommon: readinessProbe startupProbe lifecycle

@@ -32,8 +32,8 @@ ROOT = Path(__file__).resolve().parents[4]
 BODIES = ("core.v1.Binding", "policy.v1.Eviction", "authentication.v1.TokenRequest", "autoscaling.v1.Scale")
 """What clients send to subresources."""
 NO_USE = re.compile(
-    r"control/(api/(validation|defaults|describers|printers|groups|support|versions|selectable|references|podsecurity"
-    r"|schemas|warnings|podwarnings)|apiserver/explaining)\b"
+    r"control/(api/(pods/|admission/)?(validation|checks|defaults|describers|printers(?!/custom)|groups|support"
+    r"|versions|selectable|references|podsecurity|schemas|openapi|warnings|podwarnings)|apiserver/explaining)\b"
 )
 """Code that reads fields without implementing them. It counts only for a table that names it."""
 
