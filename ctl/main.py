@@ -1,7 +1,7 @@
 """The ``ctl`` command: a table of all commands, which are imported when they are used, and the global flags.
 
-Exit codes: 0 for success; 1 for every error, also a wrong flag, like kubectl; 130 after Ctrl-C. ``ctl exec`` and
-``ctl run --rm`` exit with the code of the command that they ran.
+Exit codes: 0 for success; 1 for every error, including an invalid flag, like kubectl; 130 after Ctrl-C. ``ctl exec``
+and ``ctl run --rm`` exit with the code of the command that they ran.
 """
 
 from __future__ import annotations
@@ -20,24 +20,24 @@ if TYPE_CHECKING:
 
 SECTIONS = {
     "Local cluster": {
-        "up": ("ctl.local.up:up", "Start the cluster, or the components of it that do not run"),
+        "up": ("ctl.local.up:up", "Start the cluster, or any of its components that are stopped"),
         "down": ("ctl.local.down:down", "Stop the cluster, and remove its network, mounts and cgroups"),
-        "token": ("ctl.verbs.token:token", "Manage the tokens with which other machines join the cluster"),
-        "join": ("ctl.local.join:join", "Add this machine to a cluster on others, as a node or control plane"),
-        "leave": ("ctl.local.leave:leave", "Remove this machine from its cluster"),
-        "ui": ("ctl.ui.command:ui", "Open the cluster's page in the browser, or show its picture in the terminal"),
+        "token": ("ctl.verbs.token:token", "Manage the tokens with which other hosts join the cluster"),
+        "join": ("ctl.local.join:join", "Join this host to a cluster, as a node or control plane"),
+        "leave": ("ctl.local.leave:leave", "Remove this host from its cluster"),
+        "ui": ("ctl.ui.command:ui", "Open the web UI, or show a cluster overview in the terminal"),
         "status": ("ctl.local.status:status", "Show the health, uptime and memory of all components"),
-        "upgrade": ("ctl.local.rolling:upgrade", "Restart this machine's components with the installed version"),
-        "recover": ("ctl.local.recover:recover", "Go on as the only control plane, after a loss or with new keys"),
-        "backup": ("ctl.local.backup:backup", "Save the whole cluster in a file, or begin a new one from it"),
+        "upgrade": ("ctl.local.rolling:upgrade", "Restart this host's components with the installed version"),
+        "recover": ("ctl.local.recover:recover", "Make this host the only control plane, after a loss or key leak"),
+        "backup": ("ctl.local.backup:backup", "Save the whole cluster to a file, or restore it from one"),
         "metrics": ("ctl.metrics.command:metrics", "Print the metrics of all components, or set up Prometheus"),
-        "enter": ("ctl.local.rootless.enter:enter", "Run a command in the network of a cluster without root"),
-        "doctor": ("ctl.doctor.command:doctor", "Find problems that prevent a cluster on this machine"),
+        "enter": ("ctl.local.rootless.enter:enter", "Run a command in the network of a rootless cluster"),
+        "doctor": ("ctl.doctor.command:doctor", "Check whether this host can run a cluster"),
         "env": ("ctl.verbs.env:env", "Print the endpoints as environment variables for other tools"),
         "example": ("ctl.verbs.example:example", "Print the directory of the example that comes with ctl"),
-        "demo": ("ctl.demo:demo", "Run the demo, from a Dockerfile to a service that recovers"),
-        "learn": ("ctl.verbs.learn:learn", "Verify your answers to the tasks of the lessons"),
-        "lab": ("ctl.lab.commands:lab", "Start machines on this computer, and cut, kill or pause them"),
+        "demo": ("ctl.demo:demo", "Run the demo, from a Dockerfile to a self-healing service"),
+        "learn": ("ctl.verbs.learn:learn", "Check your solutions to the tasks of the lessons"),
+        "lab": ("ctl.lab.commands:lab", "Simulate machines on this host, and partition, kill or pause them"),
     },
     "Objects": {
         "get": ("ctl.quick.get:get", "Display one or many resources"),
@@ -57,24 +57,24 @@ SECTIONS = {
         "explain": ("ctl.verbs.explain:explain", "Show the documentation of a resource's fields"),
         "config": ("ctl.verbs.config:config", "Change the cluster, user and namespace that commands use"),
         "auth": ("ctl.verbs.auth:auth", "Show your identity and permissions"),
-        "certificate": ("ctl.verbs.certificate:certificate", "Approve or deny requests for certificates"),
+        "certificate": ("ctl.verbs.certificate:certificate", "Approve or deny certificate signing requests"),
         "api-resources": ("ctl.verbs.api_resources:api_resources", "List the API resources of the server"),
         "api-versions": ("ctl.verbs.api_resources:api_versions", "List the API versions of the server"),
         "cluster-info": ("ctl.verbs.cluster_info:cluster_info", "Show the addresses of the cluster"),
     },
     "Understanding the cluster": {
-        "why": ("ctl.verbs.why:why", "Explain why an object is as it is, or why a request is refused"),
-        "tree": ("ctl.verbs.tree:tree", "Show what an object owns, or the way of a request to its pods"),
-        "trace": ("ctl.verbs.trace:trace", "Show what all services did for a pod, in time"),
+        "why": ("ctl.verbs.why:why", "Explain the state of an object, or why a request is denied"),
+        "tree": ("ctl.verbs.tree:tree", "Show what an object owns, or the path of a request to its pods"),
+        "trace": ("ctl.verbs.trace:trace", "Show a timeline of what all components did for a pod"),
         "history": ("ctl.verbs.history:history", "Show who changed what, and when"),
-        "undo": ("ctl.verbs.undo:undo", "Take back the last change"),
+        "undo": ("ctl.verbs.undo:undo", "Revert the last change"),
     },
     "Workloads and services": {
         "run": ("ctl.verbs.run:run", "Run an image, as replicated pods or as one pod"),
         "expose": ("ctl.verbs.expose:expose", "Expose a controller, pod or service as a new service"),
         "url": ("ctl.url.command:url", "Print a URL of a route, Service or container for this shell"),
         "scale": ("ctl.verbs.scale:scale", "Set the number of replicas of a workload"),
-        "set": ("ctl.verbs.set:set_", "Set images, variables, resources and the like of a workload"),
+        "set": ("ctl.verbs.set:set_", "Update the images, environment or resources of a workload"),
         "autoscale": ("ctl.verbs.autoscale:autoscale", "Scale a workload automatically by resource usage"),
         "rollout": ("ctl.verbs.rollout:rollout", "Manage the rollout of a workload"),
         "logs": ("ctl.quick.logs:logs", "Print the logs of a container"),
@@ -97,8 +97,8 @@ SECTIONS = {
         "store": ("ctl.verbs.store:store", "Read and write the etcd store"),
         "version": ("ctl.verbs.version:version", "Print the versions of ctl and of the server"),
         "completion": ("ctl.verbs.completion:completion", "Print the shell's completion script"),
-        "plugin": ("ctl.plugins:plugin", "List the plugins of kubectl, which ctl runs, too"),
-        "options": ("ctl.verbs.help:options", "List the options that all commands take"),
+        "plugin": ("ctl.plugins:plugin", "List kubectl plugins, which ctl also runs"),
+        "options": ("ctl.verbs.help:options", "List the options that all commands accept"),
         "help": ("ctl.verbs.help:help_", "Show the help of a command"),
     },
 }
@@ -133,14 +133,14 @@ FLAGS = (
     option(
         "--request-timeout",
         metavar="TIME",
-        help="How long to wait for a response of the API server, such as 5s; default 30s, and 0 means without end.",
+        help="How long to wait for a response from the API server, such as 5s; default 30s, and 0 means no timeout.",
     ),
     option("--endpoints", metavar="URLS", help="The store's client URLs, comma separated."),
     option("--field-manager", metavar="NAME", help="Name for this writer in the managedFields of objects."),
     option(
         "--chunk-size", type=at_least(0), metavar="N", help="Objects per list request; default 500, and 0 means all."
     ),
-    # Flags of kubectl about the way to a result, which is the same without them:
+    # Flags of kubectl that affect only how a result is obtained, not the result:
     *(Ignored(name) for name in ("--pod-running-timeout", "--cache-dir", "--concurrency", "--log-flush-frequency")),
     *(
         Ignored(name, is_flag=True)
@@ -151,7 +151,7 @@ FLAGS = (
 ROOT = Group(
     "A Kubernetes you can read: a complete container cluster, from one command.",
     {
-        **{name: place for commands in SECTIONS.values() for name, (place, _) in commands.items()},
+        **{name: location for commands in SECTIONS.values() for name, (location, _) in commands.items()},
         "__complete": "ctl.completion.answer:complete",  # called by the completion scripts
     },
     parameters=FLAGS,
@@ -167,8 +167,8 @@ def run(words: Sequence[str]) -> Any:
     try:
         command, context, values = read(ROOT, words, Context)
         return command.run(context, **values)
-    except HelpWanted as wanted:
-        echo(help_of(wanted.path))
+    except HelpWanted as request:
+        echo(help_of(request.path))
         return None
     except UsageError:
         if words[0].startswith("-") or ROOT.find(words[0]):
@@ -192,14 +192,14 @@ def main() -> None:
     from ctl.errors import report
 
     try:
-        code = run(_in_utf_8())
+        code = run(_utf8_arguments())
         _flush()
-    except BaseException as err:  # the edge: every failure becomes one line and an exit code
+    except BaseException as err:  # top level: every failure becomes one line and an exit code
         code = report(err)
-    _leave(code if isinstance(code, int) else 0)
+    _exit(code if isinstance(code, int) else 0)
 
 
-def _in_utf_8() -> list[str]:
+def _utf8_arguments() -> list[str]:
     """The command-line arguments as UTF-8. Also switches the output to UTF-8: like kubectl, ctl ignores the locale."""
     for stream in (sys.stdout, sys.stderr):
         if stream is not None and stream.encoding != "utf-8":
@@ -209,7 +209,7 @@ def _in_utf_8() -> list[str]:
     return [os.fsencode(word).decode(errors="surrogateescape") for word in sys.argv[1:]]
 
 
-def _leave(code: int) -> NoReturn:
+def _exit(code: int) -> NoReturn:
     """Exit without the interpreter's shutdown, which takes a fifth of a command's time. Everything is closed by
     now."""
     try:

@@ -33,7 +33,7 @@ def plugin_of(words: Sequence[str]) -> list[str]:
 
 
 def become(command: Sequence[str]) -> None:
-    """Replace this process by a plugin. Its kubectl uses the cluster that ctl would use, unless $KUBECONFIG is set."""
+    """Replace this process with a plugin. Its kubectl uses ctl's cluster, unless $KUBECONFIG is set."""
     kubeconfig = os.fspath(Context(state_dir=os.environ.get("KNARR_STATE_DIR")).layout.kubeconfig)
     environment = {"KUBECONFIG": kubeconfig} if os.access(kubeconfig, os.R_OK) else {}
     os.execve(command[0], [*command], {**environment, **os.environ})
@@ -63,4 +63,4 @@ def _executables() -> Iterator[Path]:
         yield from (path for path in programs if os.access(path, os.X_OK))
 
 
-plugin = cli.Group("Plugins of kubectl, which are programs named kubectl-NAME: 'ctl NAME' runs one.", {"list": list_})
+plugin = cli.Group("Manage kubectl plugins: 'ctl NAME' runs the program kubectl-NAME.", {"list": list_})

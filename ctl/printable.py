@@ -7,7 +7,7 @@ module escapes them, in kubectl's form if it has one: ``^[`` for the escape char
 BREAKS = ("\n", "\r", "\f")
 """The characters that end a line."""
 
-_SHOWN = {
+_ESCAPES = {
     **{code: f"^{chr(code + 64)}" for code in range(32) if chr(code) not in "\t\n"},
     **{code: f"\\u{code:04x}" for code in range(127, 160)},  # so that it means the same inside JSON
     ord("\r"): "\\r",
@@ -16,12 +16,12 @@ _SHOWN = {
 
 def printable(text: str) -> str:
     """``text`` without control characters other than tabs and line feeds."""
-    return text if text.isprintable() else text.translate(_SHOWN)
+    return text if text.isprintable() else text.translate(_ESCAPES)
 
 
 def cell(text: str) -> str:
     """``text`` as a table cell: its first line, with dots in place of all others, like kubectl."""
     if text.isprintable():
         return text
-    end = min((at for each in BREAKS if (at := text.find(each)) >= 0), default=None)
+    end = min((at for char in BREAKS if (at := text.find(char)) >= 0), default=None)
     return printable(text[:end] + ("" if end is None else "...")).replace("\t", " ")

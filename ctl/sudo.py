@@ -15,7 +15,7 @@ KEPT = ("KNARR_STATE_DIR", "CONTAINER_RUNTIME_ENDPOINT")
 
 
 def caller(environment: Mapping[str, str] | None = None) -> int | None:
-    """The user id of whoever typed ``sudo ctl``; None without sudo, and in a root shell that was opened by sudo."""
+    """The UID of the user who ran ``sudo ctl``; None without sudo, and in a root shell that was opened by sudo."""
     environment = os.environ if environment is None else environment
     uid, command = environment.get("SUDO_UID", ""), environment.get("SUDO_COMMAND", "").split()
     program = command[0].rpartition("/")[2] if command else ""

@@ -1,4 +1,4 @@
-"""Removes directories that containers have written to, and puts others aside."""
+"""Removes directories that containers have written to, and renames directories to keep a backup."""
 
 import subprocess
 from pathlib import Path
@@ -7,11 +7,11 @@ from pathlib import Path
 def remove_tree(top: Path) -> None:
     """Remove the directory tree ``top`` with rm(1), because shutil.rmtree fails on very deep trees. Do not touch other
     file systems. Raises OSError, with the message of rm, if something remains."""
-    done = subprocess.run(
+    result = subprocess.run(
         ["rm", "-rf", "--one-file-system", "--", str(top)], capture_output=True, text=True, check=False
     )
-    if done.returncode:
-        raise OSError(done.stderr.strip())
+    if result.returncode:
+        raise OSError(result.stderr.strip())
 
 
 def set_aside(top: Path) -> None:

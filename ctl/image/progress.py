@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 
 _BAR_CHARACTERS = 30
-_WORDS = {
+_STATUS_LABELS = {
     "downloading": "Downloading",
     "pushing": "Pushing",
     "exists": "Already exists",
@@ -34,7 +34,7 @@ class Transfer:
         self._lines: dict[str, str] = {}
 
     def show(self, progress: Any) -> None:
-        """Take one message of the stream."""
+        """Process one progress message."""
         if self._quiet:
             return
         if progress.text:
@@ -47,7 +47,7 @@ class Transfer:
             self._replace(name, f"{name}: {_state(progress)}")
         elif self._lines.get(name) != progress.status:
             self._lines[name] = progress.status
-            print(f"{name}: {_WORDS.get(progress.status, progress.status)}", file=self._out, flush=True)
+            print(f"{name}: {_STATUS_LABELS.get(progress.status, progress.status)}", file=self._out, flush=True)
 
     def _replace(self, name: str, line: str) -> None:
         """Rewrite the layer's line in place."""
@@ -61,7 +61,7 @@ class Transfer:
 
 
 def _state(progress: Any) -> str:
-    word = _WORDS.get(progress.status, progress.status)
+    word = _STATUS_LABELS.get(progress.status, progress.status)
     if progress.status not in ("downloading", "pushing") or not progress.total_bytes:
         return word
     from ctl.cri.show import human_size  # here, because it imports all of ctl cri
@@ -91,7 +91,7 @@ class Steps:
         self._latest = ""
 
     def show(self, progress: Any) -> None:
-        """Take one message of the stream."""
+        """Process one progress message."""
         if self._quiet:
             return
         match progress.status:
@@ -99,23 +99,23 @@ class Steps:
                 self._latest = progress.id
                 self._print(f"Step {progress.id} : {progress.text}")
             case "cached":
-                self._say(progress, " ---> Using cache")
+                self._print_for_step(progress, " ---> Using cache")
             case "missed":
                 if self._explain:
-                    self._say(progress, f" ---> Done anew: {progress.text}")
+                    self._print_for_step(progress, f" ---> Cache miss: {progress.text}")
             case "failed":
-                self._say(progress, f" ---> Failed: {progress.text}")
+                self._print_for_step(progress, f" ---> Failed: {progress.text}")
             case "warning":
                 self._print(f"warning: {progress.text}")
             case "ended":
                 pass
             case _ if progress.text:
-                self._say(progress, progress.text)
+                self._print_for_step(progress, progress.text)
 
     def close(self) -> None:
         """Nothing to do."""
 
-    def _say(self, progress: Any, line: str) -> None:
+    def _print_for_step(self, progress: Any, line: str) -> None:
         """Print a line of a step. If stages run concurrently and another step has started since, add the step's
         number."""
         mark = f"[{progress.id}] " if progress.id and progress.id != self._latest else ""

@@ -1,4 +1,4 @@
-"""Builds the objects of a directory: collects them, and changes them in a fixed order of steps."""
+"""Builds a kustomization: accumulates its resources, and applies the transformers in a fixed order."""
 
 from collections.abc import Callable, Mapping
 from functools import partial
@@ -33,14 +33,18 @@ def build(path: Path) -> str:
     """The manifests of the kustomization in the directory ``path``. Raises KustomizeError."""
     directory = Directory(path)
     settings = _settings(directory, False)
-    resources = _gathered(directory, settings, [])
-    for each in resources:
-        if each.is_hashed:
-            each.remember()
-            each.metadata["name"] = f"{each.name}-{hash_of(each)}"
+    resources = _accumulate(directory, settings, [])
+    for resource in resources:
+        if resource.is_hashed:
+            resource.remember()
+            resource.metadata["name"] = f"{resource.name}-{hash_of(resource)}"
     follow(resources)
-    kept = [each for each in resources if (each.metadata.get("annotations") or {}).get(LOCAL, "false") == "false"]
-    return "---\n".join(yamltext.dump(each.data) for each in arranged(kept, settings.get("sortOptions")))
+    printed = [
+        resource
+        for resource in resources
+        if (resource.metadata.get("annotations") or {}).get(LOCAL, "false") == "false"
+    ]
+    return "---\n".join(yamltext.dump(resource.data) for resource in arranged(printed, settings.get("sortOptions")))
 
 
 def _settings(directory: Directory, is_component: bool) -> Settings:
@@ -48,28 +52,28 @@ def _settings(directory: Directory, is_component: bool) -> Settings:
     settings = parse(name, text)
     kind = settings.get("kind") or "Kustomization"
     if kind != (COMPONENT if is_component else "Kustomization"):
-        remedy = "name it under resources" if is_component else "name it under components"
+        remedy = "list it under resources" if is_component else "list it under components"
         raise KustomizeError(f"{name} is a {kind}: {remedy}")
     version = "v1alpha1" if is_component else "v1beta1"
-    if settings.get("apiVersion") not in (None, "", wanted := f"kustomize.config.k8s.io/{version}"):
-        raise KustomizeError(f"{name}: apiVersion for {kind} should be {wanted}")
+    if settings.get("apiVersion") not in (None, "", expected := f"kustomize.config.k8s.io/{version}"):
+        raise KustomizeError(f"{name}: apiVersion for {kind} should be {expected}")
     return {key: value for key, value in settings.items() if value is not None}
 
 
-def _gathered(directory: Directory, settings: Settings, resources: list[Resource]) -> list[Resource]:
+def _accumulate(directory: Directory, settings: Settings, resources: list[Resource]) -> list[Resource]:
     """``resources`` and those of the directory, after all changes that its kustomization describes."""
     for name in (*settings.get("resources", ()), *settings.get("bases", ())):
         if directory.has_directory(name):
-            below = directory.enter(name)
-            add(resources, _gathered(below, _settings(below, False), []))
+            child = directory.enter(name)
+            add(resources, _accumulate(child, _settings(child, False), []))
         else:
             add(resources, map(Resource, load(f"{directory.path}/{name}", _text(directory, name))))
     for kind, member in (("ConfigMap", "configMapGenerator"), ("Secret", "secretGenerator")):
         for args in settings.get(member, ()):
             absorb(resources, generate(kind, args, settings.get("generatorOptions", {}), directory.read))
     for name in settings.get("components", ()):
-        below = directory.enter(name)
-        resources = _gathered(below, _settings(below, True), resources)
+        child = directory.enter(name)
+        resources = _accumulate(child, _settings(child, True), resources)
     for step, transform in _STEPS.items():
         if step in settings:
             transform(resources, settings[step], directory)
@@ -111,27 +115,27 @@ def _documents(source: str, text: str) -> list[Any]:
 
 
 def _set_namespace(resources: list[Resource], namespace: str, directory: Directory) -> None:
-    def here(_: Any) -> str:
+    def new_namespace(_: Any) -> str:
         return namespace
 
-    for each in resources:
-        each.remember()
-        if each.is_namespaced:
-            each.metadata["namespace"] = namespace
-        places.change(each, places.NAMESPACES, here, "")
-        for subject in each.subjects:
+    for resource in resources:
+        resource.remember()
+        if resource.is_namespaced:
+            resource.metadata["namespace"] = namespace
+        places.change(resource, places.NAMESPACES, new_namespace, "")
+        for subject in resource.subjects:
             if subject.get("name") == "default":
                 subject["namespace"] = namespace
-        if sum(each.id == other.id for other in resources) > 1:
-            raise KustomizeError(f"{directory.path}: namespace: {each.id} would be there twice")
+        if sum(resource.id == other.id for other in resources) > 1:
+            raise KustomizeError(f"{directory.path}: namespace: {resource.id} would be a duplicate")
 
 
 def _add_to_name(resources: list[Resource], text: str, directory: Directory, is_prefix: bool) -> None:
-    for each in resources:
-        if text and not any(each.ids[0].type.fits(fixed) for fixed in FIXED):
-            (each.prefixes if is_prefix else each.suffixes).append(text)
-            each.remember()
-            each.metadata["name"] = f"{text}{each.name}" if is_prefix else f"{each.name}{text}"
+    for resource in resources:
+        if text and not any(resource.ids[0].type.fits(fixed) for fixed in FIXED):
+            (resource.prefixes if is_prefix else resource.suffixes).append(text)
+            resource.remember()
+            resource.metadata["name"] = f"{text}{resource.name}" if is_prefix else f"{resource.name}{text}"
 
 
 def _adder(pairs: Mapping[str, str]) -> Callable[[Any], Any]:
@@ -140,20 +144,20 @@ def _adder(pairs: Mapping[str, str]) -> Callable[[Any], Any]:
 
 def _label(resources: list[Resource], entries: list[Settings], directory: Directory) -> None:
     for entry in entries:
-        wanted = [
-            places.Place(each["path"], Type(*(each.get(k) or "" for k in Type._fields)), bool(each.get("create")))
-            for each in entry.get("fields") or ()
+        field_specs = [
+            places.Place(field["path"], Type(*(field.get(k) or "" for k in Type._fields)), bool(field.get("create")))
+            for field in entry.get("fields") or ()
         ]
-        wanted += places.OWN_LABELS
+        field_specs += places.OWN_LABELS
         if entry.get("includeSelectors"):
-            wanted += (*places.SELECTORS, *places.TEMPLATE_LABELS, *places.CLAIM_LABELS)
+            field_specs += (*places.SELECTORS, *places.TEMPLATE_LABELS, *places.CLAIM_LABELS)
         if entry.get("includeTemplates"):
-            wanted += places.TEMPLATE_LABELS
+            field_specs += places.TEMPLATE_LABELS
         # Newer releases of kustomize distinguish these.
         if entry.get("includeVolumeClaimTemplates", entry.get("includeTemplates")):
-            wanted += places.CLAIM_LABELS
-        for each in resources:
-            places.change(each, wanted, _adder(entry.get("pairs") or {}), {})
+            field_specs += places.CLAIM_LABELS
+        for resource in resources:
+            places.change(resource, field_specs, _adder(entry.get("pairs") or {}), {})
 
 
 def _label_all(resources: list[Resource], labels: Mapping[str, str], directory: Directory) -> None:
@@ -162,27 +166,27 @@ def _label_all(resources: list[Resource], labels: Mapping[str, str], directory: 
 
 
 def _annotate(resources: list[Resource], annotations: Mapping[str, str], directory: Directory) -> None:
-    for each in resources if annotations else ():
-        places.change(each, places.ANNOTATIONS, _adder(annotations), {})
+    for resource in resources if annotations else ():
+        places.change(resource, places.ANNOTATIONS, _adder(annotations), {})
 
 
 def _scale(resources: list[Resource], entries: list[Settings], directory: Directory) -> None:
     for entry in entries:
         name, count = entry.get("name"), entry.get("count") or 0
         has_match = False
-        for each in resources:
-            for place in places.REPLICAS:
-                if any(known.name == name and known.type.fits(place.type) for known in each.ids):
+        for resource in resources:
+            for spec in places.REPLICAS:
+                if any(known.name == name and known.type.fits(spec.type) for known in resource.ids):
                     has_match = True
-                    places.change(each, [place], lambda _, count=count: count, 0)  # type: ignore[misc]
+                    places.change(resource, [spec], lambda _, count=count: count, 0)  # type: ignore[misc]
         if not has_match:
-            raise KustomizeError(f"{directory.path}: replicas: nothing that has replicas is called {name}")
+            raise KustomizeError(f"{directory.path}: replicas: no scalable resource is named {name}")
 
 
 def _set_images(resources: list[Resource], entries: list[Settings], directory: Directory) -> None:
     for entry in entries:
-        for each in resources:
-            set_image(each, entry)
+        for resource in resources:
+            set_image(resource, entry)
 
 
 def _replace(resources: list[Resource], entries: list[Settings], directory: Directory) -> None:
@@ -194,8 +198,8 @@ def _replace(resources: list[Resource], entries: list[Settings], directory: Dire
         text = _text(directory, entry["path"])
         is_list = text.lstrip().startswith(("-", "[")) and not text.lstrip().startswith("---")
         replacements: Any = parse(f"{directory.path}/{entry['path']}", text, [shape] if is_list else shape)
-        for each in replacements if is_list else [replacements]:
-            replace(resources, each)
+        for replacement in replacements if is_list else [replacements]:
+            replace(resources, replacement)
 
 
 _STEPS: dict[str, Callable[[list[Resource], Any, Directory], None]] = {

@@ -16,13 +16,13 @@ class Directory:
     def __init__(self, path: Path, above: tuple[Path, ...] = ()) -> None:
         self.path, self.above = path.resolve(), above
         if not self.path.is_dir():
-            raise KustomizeError(f"{path} is no directory: name one that has a {NAMES[0]}")
+            raise KustomizeError(f"{path} is not a directory: specify one that has a {NAMES[0]}")
 
     def enter(self, name: str) -> "Directory":
         """Another directory, by a path relative to this one."""
         directory = Directory(self.path / name, (*self.above, self.path))
         if directory.path in directory.above:
-            raise KustomizeError(f"{self.path}: {name}: it leads back to itself")
+            raise KustomizeError(f"{self.path}: {name}: cycle detected")
         return directory
 
     def has_directory(self, name: str) -> bool:
@@ -35,7 +35,7 @@ class Directory:
         if name.startswith(("http://", "https://")) and urlsplit(name).path.lower().endswith(SUFFIXES):
             return download(name)
         if name.startswith(REMOTE):
-            raise KustomizeError(f"{self.path}: {name}: repositories are not fetched: clone it, and name the directory")
+            raise KustomizeError(f"{self.path}: {name}: repositories are not fetched: clone it, and use the directory")
         path = (self.path / name).resolve()
         if not path.is_relative_to(self.path):
             raise KustomizeError(f"{self.path}: {name} is outside of the directory: copy it there, or make it a base")

@@ -22,39 +22,39 @@ Read = Callable[[str], bytes]
 
 def generate(kind: str, args: Mapping[str, Any], defaults: Mapping[str, Any], read: Read) -> Resource:
     """The ConfigMap or Secret that an entry of a generator describes; ``defaults`` are generatorOptions."""
-    own = args.get("options") or {}
+    options = args.get("options") or {}
     if not args.get("name"):
         raise KustomizeError(f"{kind}: a generator needs a name")
     metadata = {"name": args["name"], **({"namespace": args["namespace"]} if args.get("namespace") else {})}
     for member in ("labels", "annotations"):
-        if both := {**(defaults.get(member) or {}), **(own.get(member) or {})}:
-            metadata[member] = both
+        if combined := {**(defaults.get(member) or {}), **(options.get(member) or {})}:
+            metadata[member] = combined
     data: dict[str, Any] = {"apiVersion": "v1", "kind": kind, "metadata": metadata}
     if kind == "Secret":
         data["type"] = args.get("type") or "Opaque"
     for key, value in _contents(args, read):
         if not _KEY.fullmatch(key):
-            raise KustomizeError(f"{args['name']}: {key!r} is no key: use letters, digits, '-', '_' and '.'")
+            raise KustomizeError(f"{args['name']}: {key!r} is not a valid key: use letters, digits, '-', '_' and '.'")
         if any(key in (data.get(member) or {}) for member in ("data", "binaryData")):
-            raise KustomizeError(f"{args['name']}: the key {key} comes twice")
+            raise KustomizeError(f"{args['name']}: duplicate key {key}")
         member, text = _as_member(kind, value)
         data.setdefault(member, {})[key] = text
-    if own.get("immutable") or defaults.get("immutable"):
+    if options.get("immutable") or defaults.get("immutable"):
         data["immutable"] = True
-    is_hashed = not (own.get("disableNameSuffixHash") or defaults.get("disableNameSuffixHash"))
+    is_hashed = not (options.get("disableNameSuffixHash") or defaults.get("disableNameSuffixHash"))
     return Resource(data, behavior=args.get("behavior") or "", is_hashed=is_hashed)
 
 
 def _as_member(kind: str, value: bytes) -> tuple[str, str]:
     if kind == "Secret":
-        return "data", _encoded(value)
+        return "data", _encode_base64(value)
     try:
         return "data", value.decode()
     except UnicodeDecodeError:
-        return "binaryData", _encoded(value)
+        return "binaryData", _encode_base64(value)
 
 
-def _encoded(value: bytes) -> str:
+def _encode_base64(value: bytes) -> str:
     text = base64.b64encode(value).decode()
     if len(text) < LINE:
         return text
@@ -79,7 +79,7 @@ def _contents(args: Mapping[str, Any], read: Read) -> Iterator[tuple[str, bytes]
     for text in args.get("files") or []:
         key, equals, name = text.rpartition("=")
         if (equals and not (key and name)) or "=" in key:
-            raise KustomizeError(f"{text}: a file source is FILE or KEY=FILE")
+            raise KustomizeError(f"{text}: a file source must be FILE or KEY=FILE")
         yield key or name.rpartition("/")[2], read(name)
 
 
@@ -98,28 +98,28 @@ def hash_of(resource: Resource) -> str:
 def absorb(resources: list[Resource], generated: Resource) -> None:
     """Add a generated object, or merge it into an existing one of that name, or replace that, depending on its
     ``behavior``."""
-    same = [each for each in resources if generated.id in each.ids]
-    if not same and generated.behavior in ("merge", "replace"):
+    matches = [resource for resource in resources if generated.id in resource.ids]
+    if not matches and generated.behavior in ("merge", "replace"):
         raise KustomizeError(f"{generated.id} does not exist: there is nothing to {generated.behavior}")
-    if not same:
+    if not matches:
         resources.append(generated)
         return
-    if len(same) > 1:
+    if len(matches) > 1:
         raise KustomizeError(
-            f"{generated.id}: several objects are, or were, called so: {', '.join(str(e.id) for e in same)}"
+            f"{generated.id}: several objects have or had this name: {', '.join(str(e.id) for e in matches)}"
         )
     if generated.behavior not in ("merge", "replace"):
         raise KustomizeError(f"{generated.id} exists: set behavior to merge or replace")
-    old = same[0]
+    old = matches[0]
     metadata = {**generated.metadata, "name": old.name}
     for member in ("labels", "annotations"):
-        if both := {**(old.metadata.get(member) or {}), **(generated.metadata.get(member) or {})}:
-            metadata[member] = both
+        if combined := {**(old.metadata.get(member) or {}), **(generated.metadata.get(member) or {})}:
+            metadata[member] = combined
     if old.namespace:
         metadata["namespace"] = old.namespace
     data = {**generated.data, "metadata": metadata}
     if generated.behavior == "merge":
         for member in ("data", "binaryData"):
-            if both := {**(old.data.get(member) or {}), **(generated.data.get(member) or {})}:
-                data[member] = both
+            if combined := {**(old.data.get(member) or {}), **(generated.data.get(member) or {})}:
+                data[member] = combined
     old.data, old.is_hashed = data, old.is_hashed and generated.is_hashed

@@ -10,41 +10,41 @@ from ctl.kustomize.resource import Resource
 _REST = r"(:[a-zA-Z0-9_.{}-]*)?(@[a-zA-Z0-9]+([.+_-][a-zA-Z0-9]+)*:[a-zA-Z0-9_.{}-]*)?"
 
 
-def set_image(resource: Resource, wanted: Mapping[str, Any]) -> None:
-    """Change the images named ``wanted["name"]`` in all container lists of the object."""
+def set_image(resource: Resource, override: Mapping[str, Any]) -> None:
+    """Change the images named ``override["name"]`` in all container lists of the object."""
 
-    def renamed(value: Any) -> Any:
-        return new_image(value, wanted) if isinstance(value, str) else value
+    def rename(value: Any) -> Any:
+        return new_image(value, override) if isinstance(value, str) else value
 
     if resource.type.kind != "CustomResourceDefinition":
-        _in_containers(resource.data, renamed)
-        change(resource, IMAGES, renamed)
+        _in_containers(resource.data, rename)
+        change(resource, IMAGES, rename)
 
 
-def _in_containers(node: Any, renamed: Any) -> None:
+def _in_containers(node: Any, rename: Any) -> None:
     if isinstance(node, list):
         for item in node:
-            _in_containers(item, renamed)
+            _in_containers(item, rename)
     if not isinstance(node, dict):
         return
     for key, value in node.items():
-        _in_containers(value, renamed)
+        _in_containers(value, rename)
         if key in ("containers", "initContainers") and isinstance(value, list):
             for item in value:
                 if isinstance(item, dict) and "image" in item:
-                    item["image"] = renamed(item["image"])
+                    item["image"] = rename(item["image"])
 
 
-def new_image(image: str, wanted: Mapping[str, Any]) -> str:
-    """Return ``image`` with its new name, tag or digest, if it is the wanted one."""
+def new_image(image: str, override: Mapping[str, Any]) -> str:
+    """Return ``image`` with its new name, tag or digest, if ``override`` matches it."""
     try:
-        if not re.fullmatch(f"{wanted.get('name') or ''}{_REST}", image):
+        if not re.fullmatch(f"{override.get('name') or ''}{_REST}", image):
             return image
     except re.error:
         return image
     name, tag, digest = split(image)
-    name = wanted.get("newName") or name
-    new_tag, new_digest, suffix = (wanted.get(key) or "" for key in ("newTag", "digest", "tagSuffix"))
+    name = override.get("newName") or name
+    new_tag, new_digest, suffix = (override.get(key) or "" for key in ("newTag", "digest", "tagSuffix"))
     if new_tag or new_digest:
         tag, digest = new_tag, new_digest
     elif suffix:

@@ -1,4 +1,4 @@
-"""Sorts the objects for printing. Those that others need come first. Pure."""
+"""Sorts resources for output, so that dependencies come first. Pure."""
 
 from collections.abc import Mapping, Sequence
 from typing import Any
@@ -25,8 +25,8 @@ def arranged(resources: Sequence[Resource], options: Mapping[str, Any] | None) -
     first, last = list(kinds.get("orderFirst") or ()), list(kinds.get("orderLast") or ())
     ranks = {kind: at - len(first) for at, kind in enumerate(first)} | {kind: at + 1 for at, kind in enumerate(last)}
 
-    def key(each: Resource) -> tuple[int, str, str]:
-        group, version, kind = each.type
-        return ranks.get(kind, 0), f"{group or '~G'}_{version}_{kind}", f"{each.namespace or '~X'}|{each.name}"
+    def key(resource: Resource) -> tuple[int, str, str]:
+        group, version, kind = resource.type
+        return ranks.get(kind, 0), f"{group or '~G'}_{version}_{kind}", f"{resource.namespace or '~X'}|{resource.name}"
 
     return sorted(resources, key=key)

@@ -18,11 +18,11 @@ DEFAULTS = {"protocol": "TCP"}
 """Default values of fields that are merge keys."""
 
 
-class _Gone:
-    """The type of GONE, which marks a value that a patch deletes."""
+class _Deleted:
+    """The type of DELETED, which marks a value that a patch deletes."""
 
 
-GONE = _Gone()
+GONE = _Deleted()
 
 
 def apply_patch(
@@ -39,34 +39,34 @@ def apply_patch(
         for resource in select(resources, target):
             if remember:
                 resource.remember()
-            _operate(resource, documents[0], source)
+            _apply_json_patch(resource, documents[0], source)
         return
     if target is not None and len(documents) > 1:
         raise KustomizeError(f"{source}: several patches in one entry cannot have a target")
     options = patch.get("options") or {}
     for document in documents:
-        meant = select(resources, target) if target is not None else [_addressee(resources, document, source)]
-        for resource in meant:
+        targets = select(resources, target) if target is not None else [_find_target(resources, document, source)]
+        for resource in targets:
             if not merge_into(resource, document, source, **{key: bool(value) for key, value in options.items()}):
                 resources.remove(resource)
 
 
-def _addressee(resources: Sequence[Resource], patch: Any, source: str) -> Resource:
-    """The only object that a patch without target names."""
+def _find_target(resources: Sequence[Resource], patch: Any, source: str) -> Resource:
+    """The single object that a patch without a target identifies."""
     if not isinstance(patch, dict):
-        raise KustomizeError(f"{source}: a patch is an object, or a list of operations")
-    named = Resource({key: patch[key] for key in ("apiVersion", "kind", "metadata") if key in patch})
-    wanted: Id = named.id
-    matches = find(resources, wanted)
-    if not wanted.name or not wanted.type.kind:
-        raise KustomizeError(f"{source}: a patch without target names its object: kind and metadata.name are missing")
+        raise KustomizeError(f"{source}: a patch must be an object, or a list of operations")
+    stub = Resource({key: patch[key] for key in ("apiVersion", "kind", "metadata") if key in patch})
+    target_id: Id = stub.id
+    matches = find(resources, target_id)
+    if not target_id.name or not target_id.type.kind:
+        raise KustomizeError(f"{source}: a patch without target must have kind and metadata.name")
     if len(matches) != 1:
         count = "several objects match" if matches else "no object matches"
-        raise KustomizeError(f"{source}: {count} the patch of {wanted} ({patch.get('apiVersion')})")
+        raise KustomizeError(f"{source}: {count} the patch of {target_id} ({patch.get('apiVersion')})")
     return matches[0]
 
 
-def _operate(resource: Resource, operations: list[Any], source: str) -> None:
+def _apply_json_patch(resource: Resource, operations: list[Any], source: str) -> None:
     try:
         resource.data = apply_operations(resource.data, operations)
     except PatchError as err:
@@ -118,10 +118,10 @@ def _merged(old: Any, patch: Any, descriptor: Descriptor | None) -> Any:
         return GONE
     if not isinstance(patch, dict):
         if isinstance(old, (dict, list)):
-            raise TypeError(f"{patch!r} cannot take the place of {'an object' if isinstance(old, dict) else 'a list'}")
+            raise TypeError(f"{patch!r} cannot replace {'an object' if isinstance(old, dict) else 'a list'}")
         return patch
     if old is not None and not isinstance(old, dict):
-        raise TypeError(f"an object cannot take the place of {old!r}")
+        raise TypeError(f"an object cannot replace {old!r}")
     if patch.get(DIRECTIVE) == "delete":
         return GONE
     result = {} if patch.get(DIRECTIVE) == "replace" else dict(old or {})
@@ -129,7 +129,7 @@ def _merged(old: Any, patch: Any, descriptor: Descriptor | None) -> Any:
         if key == DIRECTIVE:
             continue
         field = _field(descriptor, key)
-        merge: Callable[..., Any] = _merged_list if isinstance(value, list) else _merged
+        merge: Callable[..., Any] = _merge_list if isinstance(value, list) else _merged
         new = merge(result.get(key), value, field if isinstance(value, list) else _inner(field))
         if new is GONE:
             result.pop(key, None)
@@ -138,11 +138,11 @@ def _merged(old: Any, patch: Any, descriptor: Descriptor | None) -> Any:
     return result
 
 
-def _merged_list(old: Any, patch: list[Any], field: Field | None) -> Any:
+def _merge_list(old: Any, patch: list[Any], field: Field | None) -> Any:
     """Merge a list. First come the patch's elements, each merged into the old element with the same key, then the other
     old ones."""
     if old is not None and not isinstance(old, list):
-        raise TypeError(f"a list cannot take the place of {old!r}")
+        raise TypeError(f"a list cannot replace {old!r}")
     if field is None or "merge" not in field.strategy:
         return copy.deepcopy(patch)
     directives = [item[DIRECTIVE] for item in patch if isinstance(item, dict) and [*item] == [DIRECTIVE]]
@@ -153,12 +153,14 @@ def _merged_list(old: Any, patch: list[Any], field: Field | None) -> Any:
     if not field.merge_key:
         return list(dict.fromkeys([*items, *rest]))
     if not all(isinstance(item, dict) for item in (*items, *rest)):
-        raise TypeError(f"{field.json} is a list of objects")
+        raise TypeError(f"{field.json} must be a list of objects")
     keys = field.list_type.removeprefix("map:").split(",") if field.list_type.startswith("map:") else [field.merge_key]
     used = [key for key in keys if any(item.get(key) is not None for item in (*items, *rest))]
     first = []
     for item in items:
-        at = next((at for at, each in enumerate(rest) if each is not GONE and _is_same(each, item, keys)), None)
+        at = next(
+            (at for at, element in enumerate(rest) if element is not GONE and _is_same(element, item, keys)), None
+        )
         merged = _merged(None if at is None else rest[at], item, _inner(field))
         if at is not None and len(used) > 1:  # with several keys, the old elements keep their order
             rest[at] = merged
@@ -172,7 +174,7 @@ def _merged_list(old: Any, patch: list[Any], field: Field | None) -> Any:
 def _is_same(one: Any, other: Any, keys: Sequence[str]) -> bool:
     """Whether two elements have the same keys. A missing protocol counts as its default. kustomize itself loses a port
     of the patch if only one of the two ports has a protocol."""
-    values = [[each.get(key) or DEFAULTS.get(key) for key in keys] for each in (one, other)]
+    values = [[element.get(key) or DEFAULTS.get(key) for key in keys] for element in (one, other)]
     return values[0] == values[1] and any(values[0])
 
 

@@ -1,6 +1,7 @@
-"""Lists where objects contain names of other objects, labels and images, and changes values there. Pure.
+"""Field specs: the fields in which objects hold labels, images and the names of other objects. Pure.
 
-A place is a path of field names with slashes. In a list it means each element. Source: kustomize's documented defaults.
+A path is field names separated by slashes. In a list it applies to every element. Source: kustomize's documented
+defaults.
 """
 
 import copy
@@ -21,16 +22,16 @@ class Place(NamedTuple):
     create: bool = False
 
 
-def change(resource: Resource, places: Iterable[Place], update: Callable[[Any], Any], empty: Any = None) -> None:
-    """Replace each value at these places by ``update(value)``. ``empty`` is the initial value of a field that is
+def change(resource: Resource, specs: Iterable[Place], update: Callable[[Any], Any], empty: Any = None) -> None:
+    """Replace each value in these fields with ``update(value)``. ``empty`` is the initial value of a field that is
     created."""
-    for place in places:
-        if resource.type.fits(place.type):
-            path = [part.replace("\0", "/") for part in place.path.replace("\\/", "\0").split("/")]
+    for field_spec in specs:
+        if resource.type.fits(field_spec.type):
+            path = [part.replace("\0", "/") for part in field_spec.path.replace("\\/", "\0").split("/")]
             try:
-                _change(resource.data, path, update, empty if place.create else None)
+                _change(resource.data, path, update, empty if field_spec.create else None)
             except TypeError as err:
-                raise KustomizeError(f"{resource.id}: {place.path}: {err}") from err
+                raise KustomizeError(f"{resource.id}: {field_spec.path}: {err}") from err
 
 
 def _change(node: Any, path: Sequence[str], update: Callable[[Any], Any], empty: Any) -> None:
@@ -41,7 +42,7 @@ def _change(node: Any, path: Sequence[str], update: Callable[[Any], Any], empty:
     if node is None:
         return
     if not isinstance(node, dict):
-        raise TypeError("expected an object or a list on the way there")
+        raise TypeError("expected an object or a list along the path")
     name, rest = path[0].removesuffix("[]"), path[1:]
     if node.get(name) is None:
         if empty is None or name != path[0]:
@@ -205,11 +206,11 @@ REFERENCES: tuple[tuple[Type, list[Place]], ...] = (
         ],
     ),
     (Type(RBAC, kind="Role"), _at("RoleBinding", "roleRef/name", group=RBAC)),
-    (Type(RBAC, kind="ClusterRole"), [each for kind in _BINDINGS for each in _at(kind, "roleRef/name", group=RBAC)]),
+    (Type(RBAC, kind="ClusterRole"), [spec for kind in _BINDINGS for spec in _at(kind, "roleRef/name", group=RBAC)]),
     (
         Type("", "v1", "ServiceAccount"),
         [
-            *(each for kind in _BINDINGS for each in _at(kind, "subjects", group=RBAC)),
+            *(spec for kind in _BINDINGS for spec in _at(kind, "subjects", group=RBAC)),
             *_in_pods(_RUNNING, "serviceAccountName"),
         ],
     ),
@@ -228,4 +229,4 @@ REFERENCES: tuple[tuple[Type, list[Place]], ...] = (
     ),
     (Type("scheduling.k8s.io", "v1", "PriorityClass"), _in_pods(_RUNNING, "priorityClassName")),
 )
-"""For each type of object, the places where other objects contain its name."""
+"""For each type of object, the fields in which other objects refer to it by name."""

@@ -23,19 +23,19 @@ def replace(resources: Sequence[Resource], replacement: Mapping[str, Any]) -> No
         if not target.get("select"):
             raise KustomizeError("replacements: a target must specify resources to select")
         for resource in resources:
-            if _is_meant(resource, target):
+            if _is_target(resource, target):
                 for path in target.get("fieldPaths") or [NAME]:
                     _put(resource, path, value, target.get("options") or {})
 
 
 def _value(resources: Sequence[Resource], source: Mapping[str, Any]) -> Any:
     path = source.get("fieldPath") or NAME
-    matches = [each for each in resources if _is_source(each, source)]
+    matches = [resource for resource in resources if _is_source(resource, source)]
     if len(matches) != 1:
         what = " ".join(str(source[key]) for key in ("kind", "name", "namespace") if source.get(key))
         raise KustomizeError(f"replacements: {'several objects are' if matches else 'no object is'} the source {what}")
-    places = list(_places(matches[0].data, split(path), None))
-    if not places or (value := places[0][0][places[0][1]]) in (None, "", {}, []):
+    locations = list(_locate(matches[0].data, split(path), None))
+    if not locations or (value := locations[0][0][locations[0][1]]) in (None, "", {}, []):
         raise KustomizeError(f"replacements: {matches[0].id} has no {path}")
     options = source.get("options") or {}
     if not options.get("delimiter"):
@@ -48,16 +48,16 @@ def _value(resources: Sequence[Resource], source: Mapping[str, Any]) -> Any:
 
 def _is_source(resource: Resource, source: Mapping[str, Any]) -> bool:
     """Whether the object is the source. Its names are compared literally, not as regular expressions."""
-    wanted = Type(*(source.get(name) or "" for name in Type._fields))
+    source_type = Type(*(source.get(name) or "" for name in Type._fields))
     return any(
-        known.type.fits(wanted)
+        known.type.fits(source_type)
         and source.get("name") in (None, "", known.name)
         and source.get("namespace") in (None, "", known.namespace or DEFAULT_NAMESPACE)
         for known in resource.ids
     )
 
 
-def _is_meant(resource: Resource, target: Mapping[str, Any]) -> bool:
+def _is_target(resource: Resource, target: Mapping[str, Any]) -> bool:
     if not selects(target["select"], resource) or not has_marks(target["select"], resource):
         return False
     for reject in target.get("reject") or []:
@@ -70,17 +70,17 @@ def _is_meant(resource: Resource, target: Mapping[str, Any]) -> bool:
 
 def _put(resource: Resource, path: str, value: Any, options: Mapping[str, Any]) -> None:
     empty = copy.deepcopy(value) if options.get("create") else None
-    places = list(_places(resource.data, split(path), empty))
-    if not places:
+    locations = list(_locate(resource.data, split(path), empty))
+    if not locations:
         raise KustomizeError(f'{resource.id}: unable to find field "{path}" in replacement target')
-    for holder, key in places:
-        old, new = holder[key], copy.deepcopy(value)
+    for parent, key in locations:
+        old, new = parent[key], copy.deepcopy(value)
         if delimiter := options.get("delimiter"):
-            new = _joined(str(old).split(delimiter), str(value), options.get("index") or 0, delimiter)
-        holder[key] = _alike(new, old)
+            new = _replace_part(str(old).split(delimiter), str(value), options.get("index") or 0, delimiter)
+        parent[key] = _coerce(new, old)
 
 
-def _joined(parts: list[str], value: str, index: int, delimiter: str) -> str:
+def _replace_part(parts: list[str], value: str, index: int, delimiter: str) -> str:
     """Replace the part ``index`` by ``value``. A negative index inserts it before the first part, one that is too large
     after the last."""
     if 0 <= index < len(parts):
@@ -90,7 +90,7 @@ def _joined(parts: list[str], value: str, index: int, delimiter: str) -> str:
     return delimiter.join(parts)
 
 
-def _alike(new: Any, old: Any) -> Any:
+def _coerce(new: Any, old: Any) -> Any:
     """Convert ``new`` to the type of the old value: text or number."""
     if isinstance(old, str) and isinstance(new, (int, float)):
         return str(new).lower() if isinstance(new, bool) else str(new)
@@ -105,7 +105,7 @@ def split(path: str) -> list[str]:
     return [re.sub(r"\\(.)", r"\1", part) for part in parts]
 
 
-def _places(node: Any, path: Sequence[str], empty: Any) -> Iterator[tuple[Any, Any]]:
+def _locate(node: Any, path: Sequence[str], empty: Any) -> Iterator[tuple[Any, Any]]:
     """The locations of the values at ``path``: pairs of an object or list and a key in it. With ``empty``, create
     missing ones."""
     name, rest = path[0], path[1:]
@@ -119,7 +119,7 @@ def _places(node: Any, path: Sequence[str], empty: Any) -> Iterator[tuple[Any, A
         keys = [name] if name in node else []
     for key in keys:
         if rest:
-            yield from _places(node[key], rest, empty)
+            yield from _locate(node[key], rest, empty)
         else:
             yield node, key
 

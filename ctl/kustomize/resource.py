@@ -44,11 +44,11 @@ class Type(NamedTuple):
 
     def fits(self, selector: "Type") -> bool:
         """Whether ``selector`` matches this type."""
-        return all(wanted in ("", own) for own, wanted in zip(self, selector, strict=True))
+        return all(expected in ("", actual) for actual, expected in zip(self, selector, strict=True))
 
 
 class Id(NamedTuple):
-    """A present or former id of an object. ``namespace`` is ``default`` if the object names none."""
+    """A current or former ID of an object. ``namespace`` is ``default`` if the object has none."""
 
     type: Type
     name: str
@@ -88,7 +88,7 @@ class Resource:
 
     @property
     def name(self) -> str:
-        """The present name."""
+        """The current name."""
         return str(self.metadata.get("name") or "")
 
     @property
@@ -98,7 +98,7 @@ class Resource:
 
     @property
     def type(self) -> Type:
-        """The present type."""
+        """The current type."""
         return type_of(self.data)
 
     @property
@@ -108,7 +108,7 @@ class Resource:
 
     @property
     def id(self) -> Id:
-        """The present id."""
+        """The current ID."""
         return Id(self.type, self.name, (self.namespace or DEFAULT_NAMESPACE) if self.is_namespaced else NOWHERE)
 
     @property
@@ -120,21 +120,21 @@ class Resource:
     def subjects(self) -> list[dict[str, Any]]:
         """The subjects of a role binding; empty for other kinds."""
         subjects = self.data.get("subjects") if self.type.kind in ("RoleBinding", "ClusterRoleBinding") else None
-        return [each for each in subjects if isinstance(each, dict)] if isinstance(subjects, list) else []
+        return [subject for subject in subjects if isinstance(subject, dict)] if isinstance(subjects, list) else []
 
     def remember(self) -> None:
-        """Record the present id, so that references to it can be updated."""
+        """Record the current ID, so that references to it can be updated."""
         self.earlier.append(self.id)
 
 
-def find(resources: Iterable[Resource], wanted: Id) -> list[Resource]:
+def find(resources: Iterable[Resource], resource_id: Id) -> list[Resource]:
     """The objects that have or had this id."""
-    return [each for each in resources if wanted in each.ids]
+    return [resource for resource in resources if resource_id in resource.ids]
 
 
 def add(resources: list[Resource], more: Iterable[Resource]) -> None:
     """Append ``more``. Raises KustomizeError if an object exists already."""
-    for each in more:
-        if any(each.id == other.id for other in resources):
-            raise KustomizeError(f"{each.id} comes twice: may not add resource with an already registered id")
-        resources.append(each)
+    for resource in more:
+        if any(resource.id == other.id for other in resources):
+            raise KustomizeError(f"duplicate {resource.id}: may not add resource with an already registered id")
+        resources.append(resource)

@@ -74,12 +74,12 @@ def parse(name: str, text: str, shape: Any = FIELDS) -> dict[str, Any]:
     if len(documents) != 1 or documents[0] == {}:
         raise KustomizeError(f"{name} is empty" if len(documents) < 2 else f"{name} has more than one document")
     typed = typed_in(text)
-    faults = [
-        f"{path}: {fault}" + (f': "{typed(0, f".{path}")}"' if fault.endswith(QUOTE) else "")
-        for path, fault in _faults(documents[0], shape, "")
+    errors = [
+        f"{path}: {error}" + (f': "{typed(0, f".{path}")}"' if error.endswith(QUOTE) else "")
+        for path, error in _faults(documents[0], shape, "")
     ]
-    if faults:
-        raise KustomizeError(f"{name}: " + "\n  ".join(faults))
+    if errors:
+        raise KustomizeError(f"{name}: " + "\n  ".join(errors))
     document: dict[str, Any] = documents[0]
     return document
 
@@ -106,13 +106,13 @@ def _faults(value: Any, shape: Any, path: str) -> Iterator[tuple[str, str]]:
             else:
                 yield at, _unknown(str(key), shape)
     elif type(value) is not shape:
-        wanted = {str: "text", bool: "true or false", int: "a whole number"}[shape]
+        expected = {str: "text", bool: "true or false", int: "an integer"}[shape]
         remedy = QUOTE if shape is str and isinstance(value, (int, float)) else ""
-        yield path, f"expected {wanted}, got {describe(value)}{remedy}"
+        yield path, f"expected {expected}, got {describe(value)}{remedy}"
 
 
 def _unknown(key: str, shape: dict[str, Any]) -> str:
     if shape is FIELDS and key in ELSEWHERE:
         return "this field of kustomize is not supported here: build with kustomize itself, and apply what it prints"
-    near = difflib.get_close_matches(key, shape, n=1)
-    return "unknown field" + (f", did you mean {near[0]}?" if near else "")
+    matches = difflib.get_close_matches(key, shape, n=1)
+    return "unknown field" + (f", did you mean {matches[0]}?" if matches else "")

@@ -9,14 +9,14 @@ from ctl.kustomize.resource import KustomizeError, Resource, Type
 
 
 def select(resources: Iterable[Resource], target: Mapping[str, Any]) -> list[Resource]:
-    """The objects whose type, present or original name, labels and annotations match. Texts are regular expressions."""
+    """The objects whose type, current or original name, labels and annotations match. Strings are regexes."""
     return [
-        each
-        for each in resources
-        if fits(target, each.type)
-        and any(_matches(target.get("namespace"), known.namespace) for known in (each.ids[0], each.id))
-        and any(_matches(target.get("name"), known.name) for known in (each.ids[0], each.id))
-        and has_marks(target, each)
+        resource
+        for resource in resources
+        if fits(target, resource.type)
+        and any(_matches(target.get("namespace"), known.namespace) for known in (resource.ids[0], resource.id))
+        and any(_matches(target.get("name"), known.name) for known in (resource.ids[0], resource.id))
+        and has_marks(target, resource)
     ]
 
 
@@ -29,10 +29,10 @@ def has_marks(target: Mapping[str, Any], resource: Resource) -> bool:
     """Whether labels and annotations match those in ``target``."""
     for member, selector in (("labels", "labelSelector"), ("annotations", "annotationSelector")):
         try:
-            wanted = parse_labels(target.get(selector) or "")
+            parsed = parse_labels(target.get(selector) or "")
         except SelectorError as err:
             raise KustomizeError(f"{selector}: {err}") from err
-        if not wanted.matches({str(k): str(v) for k, v in (resource.metadata.get(member) or {}).items()}):
+        if not parsed.matches({str(k): str(v) for k, v in (resource.metadata.get(member) or {}).items()}):
             return False
     return True
 
@@ -58,4 +58,4 @@ def _matches(pattern: str | None, text: str) -> bool:
     try:
         return re.fullmatch(pattern, text) is not None
     except re.error as err:
-        raise KustomizeError(f"{pattern!r} is no regular expression: {err}") from err
+        raise KustomizeError(f"{pattern!r} is not a valid regular expression: {err}") from err

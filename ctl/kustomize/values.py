@@ -11,7 +11,7 @@ BOOLEAN, FLOAT = "tag:yaml.org,2002:bool", "tag:yaml.org,2002:float"
 
 
 class _Loader(yamltext.Loader):
-    """Like our loader, but with YAML 1.2's rules for booleans and numbers."""
+    """The API's YAML loader, with YAML 1.2's rules for booleans and numbers."""
 
 
 def _resolve_as_yaml_12() -> None:
@@ -39,7 +39,7 @@ def load(name: str, text: str, is_patch: bool = False) -> list[dict[str, Any]]:
 
 def _items(name: str, data: Any, is_patch: bool) -> list[dict[str, Any]]:
     if isinstance(data, dict) and str(data.get("kind", "")).endswith("List") and "items" in data:
-        return [each for item in data["items"] or [] for each in _items(name, item, is_patch)]
+        return [obj for item in data["items"] or [] for obj in _items(name, item, is_patch)]
     metadata = data.get("metadata") if isinstance(data, dict) else None
     if not is_patch and not (isinstance(metadata, dict) and metadata.get("name") and data.get("kind")):
         raise KustomizeError(f"{name}: not an object: it needs kind and metadata.name")

@@ -1,1 +1,1 @@
-"""The objects that a command names, reads from files, or makes."""
+"""Resolves, reads and generates the API objects that commands work on."""

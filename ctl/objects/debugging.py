@@ -1,4 +1,4 @@
-"""Creates what ``debug`` sends: an ephemeral container, a changed copy of a pod, or a pod that sees its node. Pure.
+"""Generates what ``debug`` sends: an ephemeral container, a modified copy of a pod, or a node debugging pod. Pure.
 
 Source: kubectl's profiles "general" and "sysadmin".
 """
@@ -15,12 +15,12 @@ PROBES = ("livenessProbe", "readinessProbe", "startupProbe")
 def addition(pod: core.Pod, container: core.Container, target: str, profile: str) -> dict[str, object]:
     """The patch that adds ``container`` to a running pod. With ``target``, it shares the processes of that
     container."""
-    _allow(container, profile)
-    wanted = core.Pod()
-    wanted.CopyFrom(pod)
-    added = wanted.spec.ephemeralContainers.add(targetContainerName=target or None)
+    _apply_profile(container, profile)
+    desired = core.Pod()
+    desired.CopyFrom(pod)
+    added = desired.spec.ephemeralContainers.add(targetContainerName=target or None)
     added.ephemeralContainerCommon.ParseFromString(container.SerializeToString())  # the same fields
-    return {"spec": {"ephemeralContainers": to_json(wanted)["spec"]["ephemeralContainers"][-1:]}}
+    return {"spec": {"ephemeralContainers": to_json(desired)["spec"]["ephemeralContainers"][-1:]}}
 
 
 def copy_of(pod: core.Pod, name: str, container: core.Container, share_processes: bool, profile: str) -> core.Pod:
@@ -33,19 +33,19 @@ def copy_of(pod: core.Pod, name: str, container: core.Container, share_processes
     copy.spec.ClearField("nodeName")
     copy.spec.ClearField("ephemeralContainers")
     copy.spec.shareProcessNamespace = share_processes
-    there = next((each for each in copy.spec.containers if each.name == container.name), None)
-    if there is None and not container.image:
+    target = next((existing for existing in copy.spec.containers if existing.name == container.name), None)
+    if target is None and not container.image:
         raise CtlError("you must specify image when creating new container")
-    if there is None:
-        there = copy.spec.containers.add(name=container.name)
+    if target is None:
+        target = copy.spec.containers.add(name=container.name)
     elif container.command:
-        there.ClearField("command")
-        there.ClearField("args")
-    there.MergeFrom(container)
-    _allow(there, profile)
-    for each in copy.spec.containers:
+        target.ClearField("command")
+        target.ClearField("args")
+    target.MergeFrom(container)
+    _apply_profile(target, profile)
+    for item in copy.spec.containers:
         for probe in PROBES:
-            each.ClearField(probe)
+            item.ClearField(probe)
     return copy
 
 
@@ -61,11 +61,11 @@ def on_node(node: str, container: core.Container, profile: str) -> core.Pod:
     spec.containers.add().CopyFrom(container)
     spec.containers[0].volumeMounts.add(name="host-root", mountPath="/host")
     if profile == "sysadmin":
-        _allow(spec.containers[0], profile)
+        _apply_profile(spec.containers[0], profile)
     return pod
 
 
-def _allow(container: core.Container, profile: str) -> None:
+def _apply_profile(container: core.Container, profile: str) -> None:
     if profile == "sysadmin":
         container.securityContext.privileged = True
     elif "SYS_PTRACE" not in container.securityContext.capabilities.add:

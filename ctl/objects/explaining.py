@@ -1,7 +1,7 @@
-"""Explains the objects of clusters whose API server cannot: those of any other Kubernetes cluster.
+"""Client-side ``why`` and ``tree``, for Kubernetes clusters whose API server does not provide them.
 
-The functions of ``control.insight`` do the work, with the objects that the user may list. What they cannot know there
-is why an object is gone, in which situation the scheduler chose a node, and the sockets and callers of pods.
+The functions of ``control.insight`` do the work, with the objects that the user may list. They cannot determine why an
+object was deleted, the state in which the scheduler chose a node, or the sockets and callers of pods.
 """
 
 import time
@@ -30,7 +30,7 @@ AT_ONCE = 8
 LOGS_MAX = 50
 WITHOUT_OWNER = ("Event", "Lease", "Endpoints")
 LEADING = ("Service", "Ingress")
-"""The kinds whose tree shows the way of a request, not what they own."""
+"""The kinds whose tree shows the path of a request instead of owned objects."""
 
 
 def _read(client: Client, kind: Kind, namespace: str) -> Sequence[Any] | None:
@@ -50,43 +50,43 @@ def _read(client: Client, kind: Kind, namespace: str) -> Sequence[Any] | None:
 
 
 def _may_be_owned(kind: Kind, namespace: str) -> bool:
-    """Whether objects of this kind may belong to an object in the namespace, or to one without."""
+    """Whether an owner in ``namespace``, or a cluster-scoped owner if it is empty, may own objects of this kind."""
     return kind.native not in WITHOUT_OWNER and (kind.namespaced or not namespace)
 
 
-async def why(client: Client, wanted: pb.ObjectRef) -> pb.WhyResponse:
-    """Why an object is as it is; without a name, all problems. ``client`` blocks. Raises ApiError."""
+async def why(client: Client, ref: pb.ObjectRef) -> pb.WhyResponse:
+    """Explain an object's state; without a name, list all problems. ``client`` blocks. Raises ApiError."""
     world = World(lambda kind, namespace: _read(client, kind, namespace), time.time())
-    kind = by_kind(wanted.api_version, wanted.kind) if wanted.kind else None
-    obj = await client.get(kind.message, wanted.name, wanted.namespace) if kind and wanted.name else None
+    kind = by_kind(ref.api_version, ref.kind) if ref.kind else None
+    obj = await client.get(kind.message, ref.name, ref.namespace) if kind and ref.name else None
     if kind is None or kind.group == GATEWAY_API:
         await learn_gateway_api(client)
 
-    def explained() -> pb.WhyResponse:
+    def build_response() -> pb.WhyResponse:
         if obj is None:
-            return overview(world, wanted.namespace, kind.resource if kind else "")
-        return explain(obj, world, None, [each.resource for each in KNOWN.stored() if each.namespaced])
+            return overview(world, ref.namespace, kind.resource if kind else "")
+        return explain(obj, world, None, [stored.resource for stored in KNOWN.stored() if stored.namespaced])
 
-    explained()
-    for question in [each for each in world.questions if each.topic.endswith("log")][:LOGS_MAX]:
+    build_response()
+    for question in [query for query in world.questions if query.topic.endswith("log")][:LOGS_MAX]:
         with suppress(errors.ApiError):
             chunks = [chunk.data async for chunk in client.log(log_request(question))]
             world.answers[question] = log_lines(b"".join(chunks))
-    return explained()
+    return build_response()
 
 
-async def tree(client: Client, wanted: pb.ObjectRef) -> pb.TreeResponse:
-    """The objects that an object owns or leads to. ``client`` blocks. Raises ApiError."""
-    obj = await client.get(by_kind(wanted.api_version, wanted.kind).message, wanted.name, wanted.namespace)
-    is_routing = wanted.kind in LEADING or bool(gateway_kind(obj))
-    if gateway_kind(obj) or (wanted.kind == "Service" and is_gateway_service(obj)):
+async def tree(client: Client, ref: pb.ObjectRef) -> pb.TreeResponse:
+    """The objects that an object owns or routes to. ``client`` blocks. Raises ApiError."""
+    obj = await client.get(by_kind(ref.api_version, ref.kind).message, ref.name, ref.namespace)
+    is_routing = ref.kind in LEADING or bool(gateway_kind(obj))
+    if gateway_kind(obj) or (ref.kind == "Service" and is_gateway_service(obj)):
         await learn_gateway_api(client)
-    kinds = [kind for kind in KNOWN.stored() if not is_routing and _may_be_owned(kind, wanted.namespace)]
+    kinds = [kind for kind in KNOWN.stored() if not is_routing and _may_be_owned(kind, ref.namespace)]
     with ThreadPoolExecutor(AT_ONCE) as pool:
-        listings = pool.map(lambda kind: _read(client, kind, wanted.namespace), kinds)
+        listings = pool.map(lambda kind: _read(client, kind, ref.namespace), kinds)
         known = dict(zip(kinds, listings, strict=True))
 
     def read(kind: Kind, namespace: str) -> Sequence[Any] | None:
-        return known[kind] if kind in known and namespace == wanted.namespace else _read(client, kind, namespace)
+        return known[kind] if kind in known and namespace == ref.namespace else _read(client, kind, namespace)
 
     return pb.TreeResponse(root=grow(obj, World(read, time.time()), [kind.resource for kind in kinds]))

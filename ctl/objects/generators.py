@@ -1,4 +1,4 @@
-"""Objects made from flags: what ``run``, ``expose`` and ``autoscale`` send. Pure."""
+"""Generates the objects that ``run``, ``expose`` and ``autoscale`` create from flags. Pure."""
 
 import re
 from collections.abc import Mapping, Sequence
@@ -79,13 +79,13 @@ def replication_controller(
     """A controller of ``replicas`` pods labelled ``run=name``, or with ``labels``. Raises CtlError."""
     if replicas < 0:
         raise CtlError(f"--replicas {replicas} is out of range: it cannot be negative")
-    marks = dict(labels or {"run": check_name(name, "replicationcontroller")})
+    pod_labels = dict(labels or {"run": check_name(name, "replicationcontroller")})
     controller = core.ReplicationController()
     controller.metadata.name = name
-    controller.metadata.labels.update(marks)
+    controller.metadata.labels.update(pod_labels)
     controller.spec.replicas = replicas
-    controller.spec.selector.update(marks)
-    controller.spec.template.metadata.labels.update(marks)
+    controller.spec.selector.update(pod_labels)
+    controller.spec.template.metadata.labels.update(pod_labels)
     controller.spec.template.spec.containers.append(run)
     return controller
 
@@ -109,12 +109,12 @@ def selector_of(obj: Any) -> dict[str, str]:
         labels = dict(obj.spec.selector)
     elif spec is not None and hasattr(spec, "selector"):
         if spec.selector.matchExpressions:
-            raise CtlError("couldn't convert expressions to a service's selector: name one with --selector")
+            raise CtlError("couldn't convert expressions to a service's selector: specify one with --selector")
         labels = dict(spec.selector.matchLabels)
     else:
         raise CtlError("cannot expose this kind: expose a pod, service, replication controller, deployment, ...")
     if not labels:
-        raise CtlError("the object has no labels to select by: name a selector with --selector")
+        raise CtlError("the object has no labels to select by: specify a selector with --selector")
     return labels
 
 
@@ -123,7 +123,7 @@ def ports_of(obj: Any) -> list[core.ServicePort]:
     if isinstance(obj, core.Service):
         return [core.ServicePort(name=p.name, protocol=p.protocol or "TCP", port=p.port) for p in obj.spec.ports]
     spec = obj.spec if isinstance(obj, core.Pod) else obj.spec.template.spec
-    pairs = [(p.containerPort, p.protocol or "TCP") for each in spec.containers for p in each.ports]
+    pairs = [(p.containerPort, p.protocol or "TCP") for item in spec.containers for p in item.ports]
     ports = [core.ServicePort(port=port, protocol=protocol) for port, protocol in dict.fromkeys(pairs)]
     return _named(ports)
 
@@ -146,13 +146,13 @@ def service(
     selector: Mapping[str, str] | None = None,
     labels: Mapping[str, str] | None = None,
 ) -> core.Service:
-    """The service that ``expose`` makes for ``obj``. Raises CtlError when it has no port, or a flag is wrong."""
+    """The service that ``expose`` creates for ``obj``. Raises CtlError if it has no port, or a flag is invalid."""
     result = core.Service()
     result.metadata.name = check_name(name, "service", RFC1035_LABEL)
     result.metadata.labels.update(labels or obj.metadata.labels)
     result.spec.selector.update(selector or selector_of(obj))
-    given = _named([core.ServicePort(port=check_port(p, "--port"), protocol=protocol or "TCP") for p in ports])
-    result.spec.ports.extend(given or ports_of(obj))
+    requested = _named([core.ServicePort(port=check_port(p, "--port"), protocol=protocol or "TCP") for p in ports])
+    result.spec.ports.extend(requested or ports_of(obj))
     if not result.spec.ports:
         raise CtlError("couldn't find port via --port flag or introspection")
     for port in result.spec.ports:
@@ -176,10 +176,10 @@ UNITS = {"cpu": "m", "memory": "Mi"}
 
 
 def autoscaler(
-    target: Kind, target_name: str, name: str, least: int | None, most: int, targets: Mapping[str, str]
+    target: Kind, target_name: str, name: str, min_replicas: int | None, max_replicas: int, targets: Mapping[str, str]
 ) -> HorizontalPodAutoscaler:
-    """The autoscaler that ``autoscale`` makes. ``targets``: for each resource a percentage of the request, or an amount
-    per pod.
+    """The autoscaler that ``autoscale`` creates. ``targets``: for each resource a percentage of the request, or an
+    amount per pod.
 
     Raises CtlError for any other target.
     """
@@ -187,9 +187,9 @@ def autoscaler(
     result.metadata.name = check_name(name, "horizontalpodautoscaler")
     reference = result.spec.scaleTargetRef
     reference.apiVersion, reference.kind, reference.name = target.api_version, target.kind, target_name
-    result.spec.maxReplicas = most
-    if least is not None:
-        result.spec.minReplicas = least
+    result.spec.maxReplicas = max_replicas
+    if min_replicas is not None:
+        result.spec.minReplicas = min_replicas
     for resource, text in targets.items():
         if not text:
             continue

@@ -39,7 +39,7 @@ class Learning:
         from control.client import Client
 
         async with self._context.client(blocking=True) as client:
-            if await client.learn(name) or not await _has_other_servers(client):
+            if await client.learn(name) or not await _has_aggregated_apis(client):
                 return
         login = self._context.http_login()
         if login is not None:
@@ -61,8 +61,8 @@ async def learn_gateway_api(client: "Client") -> None:
         KNOWN.define(definition.metadata.name, kinds_of(definition))
 
 
-async def _has_other_servers(client: "Client") -> bool:
-    """Whether a cluster that we use over gRPC has API services, whose kinds only its HTTP API has."""
+async def _has_aggregated_apis(client: "Client") -> bool:
+    """Whether a cluster accessed over gRPC has aggregated API services, whose kinds only its HTTP API serves."""
     from protos.k8s.apiregistration_v1_pb2 import APIService
 
     if client.is_http:

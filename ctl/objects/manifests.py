@@ -22,7 +22,7 @@ KUSTOMIZE = "kustomize.config.k8s.io/"
 
 
 class Kustomization(str):
-    """The directory of a kustomization. It is a ``str``, so that it can stand in a list of file names."""
+    """The directory of a kustomization. It is a ``str``, so that it can be part of a list of file names."""
 
 
 def read_objects(files: Sequence[str], recursive: bool = False, validation: str = "strict") -> list[Any]:
@@ -35,7 +35,7 @@ def read_manifests(
 ) -> list[Manifest]:
     """All objects in ``files`` (``-`` is stdin), in order. ``recursive``: also those in subdirectories.
 
-    ``validation``: the value of ``--validate``, which decides about unknown and duplicate fields. ``selector``:
+    ``validation``: the value of ``--validate``, which controls unknown and duplicate fields. ``selector``:
     return only the objects whose labels in the file match it.
 
     Raises CtlError, which names file and field, also if there is no object at all.
@@ -56,7 +56,7 @@ def _texts(files: Sequence[str], recursive: bool) -> Iterator[tuple[str, str]]:
         if isinstance(name, Kustomization):
             from ctl.kustomize.build import build
 
-            yield f"what {name} makes", build(Path(name))
+            yield f"the kustomization {name}", build(Path(name))
             continue
         if name.startswith(("http://", "https://")):
             yield name, text_of(name, download(name))
@@ -70,17 +70,17 @@ def _texts(files: Sequence[str], recursive: bool) -> Iterator[tuple[str, str]]:
 def _paths(path: Path, recursive: bool) -> list[Path]:
     if not path.exists():
         if matches := sorted(glob(str(path))):  # noqa: PTH207 (a quoted pattern, which the shell did not expand)
-            return [each for match in matches for each in _paths(Path(match), recursive)]
+            return [file for match in matches for file in _paths(Path(match), recursive)]
         raise CtlError(f'the path "{path}" does not exist')
     if not path.is_dir():
         return [path]
-    paths = sorted(each for each in path.glob("**/*" if recursive else "*") if _is_manifest(each))
+    paths = sorted(file for file in path.glob("**/*" if recursive else "*") if _is_manifest(file))
     if not paths:
         raise CtlError(f"the directory {path} has no manifests ({', '.join(SUFFIXES)})")
-    manifests = [each for each in paths if each.name not in KUSTOMIZATIONS]
+    manifests = [file for file in paths if file.name not in KUSTOMIZATIONS]
     if manifests and len(manifests) < len(paths):
         cli.echo(
-            f"Warning: {path} has a kustomization, which only -k follows: -f takes the other files as is", err=True
+            f"Warning: {path} has a kustomization, which only -k applies: -f reads the other files as is", err=True
         )
     return manifests or paths
 
@@ -90,24 +90,24 @@ def _is_manifest(path: Path) -> bool:
 
 
 def _parse(name: str, text: str, validation: str) -> list[Manifest]:
-    doubtful: list[str] | None = None if validation == "strict" else []
+    warnings: list[str] | None = None if validation == "strict" else []
     try:
         if DEFINITION in text:
-            _know(text)
-        manifests = parse_manifests(text, doubtful)
-        for warning in doubtful or () if validation == "warn" else ():
+            _register_custom_kinds(text)
+        manifests = parse_manifests(text, warnings)
+        for warning in warnings or () if validation == "warn" else ():
             cli.echo(f"Warning: {warning}", err=True)
         return manifests
     except DecodeError as err:
         if KUSTOMIZE in text and any(path.endswith("kind") for path, _ in err.errors):
-            raise CtlError(f"{name} is a kustomization: name its directory with -k") from err
-        faults = "".join(f"\n  {path + ': ' if path else ''}{fault}" for path, fault in err.errors)
-        if INSTALL_HINT in faults:  # once is enough
-            faults = faults.replace(f": {INSTALL_HINT}", "") + f"\nnote: {INSTALL_HINT}"
-        raise CtlError(f"error validating {name}:{faults}") from err
+            raise CtlError(f"{name} is a kustomization: specify its directory with -k") from err
+        details = "".join(f"\n  {path + ': ' if path else ''}{error}" for path, error in err.errors)
+        if INSTALL_HINT in details:  # once is enough
+            details = details.replace(f": {INSTALL_HINT}", "") + f"\nnote: {INSTALL_HINT}"
+        raise CtlError(f"error validating {name}:{details}") from err
 
 
-def _know(text: str) -> None:
+def _register_custom_kinds(text: str) -> None:
     """Register the custom kinds that a manifest defines, because it may also contain objects of these kinds."""
     from control.api.custom.definitions import kinds_of
     from control.api.custom.status import accept_names
@@ -144,18 +144,18 @@ def requests_of(
 def place(obj: Any, namespace: str, explicit: bool) -> Any:
     """Put a namespaced object without a namespace into ``namespace``.
 
-    Any other object loses the namespace that its manifest has, as with kubectl. Raises CtlError when a namespaced one
-    has another namespace than the user explicitly asked for.
+    A cluster-scoped object loses the namespace in its manifest, as with kubectl. Raises CtlError if a namespaced one
+    has a different namespace than the user explicitly requested.
     """
     if not by_message(obj).namespaced:
         obj.metadata.namespace = ""
         return obj
-    own = obj.metadata.namespace
-    if own and explicit and own != namespace:
+    declared = obj.metadata.namespace
+    if declared and explicit and declared != namespace:
         raise CtlError(
-            f'the namespace from the provided object "{own}" does not match the namespace "{namespace}". '
-            f"You must pass '--namespace={own}' to perform this operation."
+            f'the namespace from the provided object "{declared}" does not match the namespace "{namespace}". '
+            f"You must pass '--namespace={declared}' to perform this operation."
         )
-    if not own:
+    if not declared:
         obj.metadata.namespace = namespace
     return obj

@@ -57,16 +57,16 @@ def _migration_patch(obj: Any, manager: str) -> list[dict[str, Any]]:
     if not client_side:
         return []
     first = client_side[0]
-    own = next(
+    applied = next(
         (entry for entry in entries if entry.manager.name == manager and _is_of_object(entry, APPLY)),
         first._replace(manager=first.manager._replace(name=manager, operation=APPLY)),
     )
-    others = [entry for entry in entries if entry != own and entry not in client_side]
+    others = [entry for entry in entries if entry != applied and entry not in client_side]
     for entry in client_side:
-        if entry.manager.version == own.manager.version:
-            own = own.with_fields(fieldsets.union(own.fields, entry.fields))
+        if entry.manager.version == applied.manager.version:
+            applied = applied.with_fields(fieldsets.union(applied.fields, entry.fields))
     migrated = meta.copy_of(obj)
-    managedfields.write(migrated, [own, *others])
+    managedfields.write(migrated, [applied, *others])
     metadata = to_json(migrated)["metadata"]
     return [
         {"op": "replace", "path": f"/metadata/{member}", "value": metadata[member]}

@@ -38,7 +38,7 @@ async def object_named(
 
 
 async def pod_named(client: Client, word: str, namespace: str, announce: bool = False, quiet: bool = False) -> core.Pod:
-    """The named pod, or the most useful pod of the named controller or service. ``announce``: print that choice on
+    """The named pod, or the best pod of the named controller or service. ``announce``: print that choice on
     stderr. ``quiet``: as for :func:`object_named`.
 
     Raises NotFound, and CtlError if the object selects no pod.
@@ -49,10 +49,10 @@ async def pod_named(client: Client, word: str, namespace: str, announce: bool = 
     pods = await pods_of(client, obj)
     if not pods:
         raise CtlError(f"{full_name(obj)} has no pods")
-    chosen = min(pods, key=_usefulness)
+    best = min(pods, key=_pod_rank)
     if announce and len(pods) > 1:
-        cli.echo(f"Found {len(pods)} pods, using pod/{chosen.metadata.name}", err=True)
-    return chosen
+        cli.echo(f"Found {len(pods)} pods, using pod/{best.metadata.name}", err=True)
+    return best
 
 
 async def pods_of(client: Client, obj: Any) -> list[core.Pod]:
@@ -67,18 +67,21 @@ def selector_text(obj: Any) -> str:
     """The label selector of a controller or service, as text. Raises CtlError."""
     text = selector_of(obj)
     if text is None:
-        raise CtlError(f"{obj.metadata.name} does not select pods: name a pod, a controller or a service")
+        raise CtlError(f"{obj.metadata.name} does not select pods: specify a pod, a controller or a service")
     return text
 
 
 PHASES = {"Running": 0, "Unknown": 1, "Pending": 2}
 
 
-def _usefulness(pod: core.Pod) -> tuple[bool, int, bool, int, int, int]:
-    """Sort key, the most useful pod first, in kubectl's order: on a node, running, ready, ready for long, restarted
-    often, old."""
-    ready = next((each for each in pod.status.conditions if each.type == "Ready" and each.status == "True"), None)
-    restarts = max((each.restartCount for each in pod.status.containerStatuses), default=0)
+def _pod_rank(pod: core.Pod) -> tuple[bool, int, bool, int, int, int]:
+    """Sort key that puts the best pod first, in kubectl's order: scheduled, running, ready, ready for longest, most
+    restarts, oldest."""
+    ready = next(
+        (condition for condition in pod.status.conditions if condition.type == "Ready" and condition.status == "True"),
+        None,
+    )
+    restarts = max((status.restartCount for status in pod.status.containerStatuses), default=0)
     return (
         not pod.spec.nodeName,
         PHASES.get(pod.status.phase, 3),
@@ -103,5 +106,5 @@ def container_of(pod: core.Pod, name: str) -> str:
 def container_names(pod: core.Pod) -> Sequence[str]:
     """Every container, the ordinary ones first."""
     spec = pod.spec
-    main = [each.name for each in (*spec.containers, *spec.initContainers)]
-    return main + [each.ephemeralContainerCommon.name for each in spec.ephemeralContainers]
+    main = [container.name for container in (*spec.containers, *spec.initContainers)]
+    return main + [container.ephemeralContainerCommon.name for container in spec.ephemeralContainers]

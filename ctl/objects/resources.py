@@ -1,4 +1,4 @@
-"""Parses what a user names (``pods``, ``pod/x``, ``rc,svc``, ``all``) into kinds and names. Pure."""
+"""Parses resource arguments (``pods``, ``pod/x``, ``rc,svc``, ``all``) into kinds and names. Pure."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -28,23 +28,23 @@ class Request:
 def parse_requests(arguments: Sequence[str]) -> list[Request]:
     """``[po a b]``, ``[po/a svc/b]``, ``[po,svc]``, ``[all]`` as requests. Raises CtlError in kubectl's words."""
     if not arguments:
-        raise CtlError("Required resource not specified: name a resource type ('ctl api-resources' lists them)")
+        raise CtlError("Required resource not specified: specify a resource type ('ctl api-resources' lists them)")
     if any("/" in argument for argument in arguments):
         return _pairs(arguments)
     try:
         kinds = [kind for word in arguments[0].split(",") for kind in _kinds(word)]
     except CtlError as err:
         has_hint = "did you mean" in str(err) or any(map(missing_crd_hint, arguments[0].split(",")))
-        hint = "" if arguments[1:] or has_hint else _lone(arguments[0])
+        hint = "" if arguments[1:] or has_hint else _single_word_hint(arguments[0])
         raise CtlError(f"{err}{hint}") from err
     return [Request(kind, tuple(arguments[1:])) for kind in dict.fromkeys(kinds)]
 
 
-def _lone(word: str) -> str:
-    """How to say what a single word probably means, which is no type."""
+def _single_word_hint(word: str) -> str:
+    """A hint for a single argument that is not a resource type."""
     if word.endswith(FILES):
-        return f"; name files with -f, as -f {word}"
-    return f"; name an object with its type, as pod/{word}"
+        return f"; specify files with -f, as in -f {word}"
+    return f"; specify an object with its type, as in pod/{word}"
 
 
 def _pairs(arguments: Sequence[str]) -> list[Request]:
@@ -84,12 +84,12 @@ def one_object(arguments: Sequence[str], default: str | None = None) -> tuple[Ki
         return by_name(default), arguments[0]
     requests = parse_requests(arguments)
     if len(requests) != 1 or len(requests[0].names) != 1:
-        raise CtlError("name exactly one object, as TYPE NAME or TYPE/NAME")
+        raise CtlError("specify exactly one object, as TYPE NAME or TYPE/NAME")
     return requests[0].kind, requests[0].names[0]
 
 
 def full_name(obj: Any) -> str:
-    """``named`` of an object."""
+    """The object's ``kind.group/name``, as kubectl prints it."""
     from control.api.kinds import by_message
 
     return named(by_message(obj), obj.metadata.name)

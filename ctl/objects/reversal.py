@@ -1,20 +1,20 @@
-"""Takes back one change of an object without losing later ones. Pure.
+"""Reverts one change to an object without losing later ones. Pure.
 
-A change is known by the object before and after it. Each field that it changed gets its former value, if the field
-still has the value of the change. If not, somebody has changed it since, and their change stays.
+A change is given as the object before and after it. Each field that it changed is reset to its former value, if the
+field still has the value that the change set. Otherwise the field was modified later, and that modification is kept.
 """
 
 from collections.abc import Mapping
 from typing import Any
 
 KEPT = ("labels", "annotations", "finalizers")
-"""Members of the metadata that people change. The server sets the others."""
+"""The metadata fields that users change. The server sets the others."""
 
 ABSENT = object()
 
 
 class ChangedSince(Exception):
-    """Later changes of the same fields would be lost. ``paths`` names these."""
+    """Reverting would overwrite later changes to the fields in ``paths``."""
 
     def __init__(self, paths: list[str]) -> None:
         super().__init__(", ".join(paths))
@@ -22,49 +22,49 @@ class ChangedSince(Exception):
 
 
 def body(data: Mapping[str, Any]) -> dict[str, Any]:
-    """The part of an object that people write: neither its status nor what the server sets."""
+    """The user-writable part of an object, without its status and the fields that the server sets."""
     metadata = {key: value for key, value in data.get("metadata", {}).items() if key in KEPT}
     return {**{key: value for key, value in data.items() if key != "status"}, "metadata": metadata}
 
 
 def reverted(before: Mapping[str, Any], after: Mapping[str, Any], now: Mapping[str, Any]) -> dict[str, Any]:
     """``now`` without the change from ``before`` to ``after``. Raises ChangedSince."""
-    lost: list[str] = []
-    result: dict[str, Any] = _revert("", body(before), body(after), body(now), lost)
-    if lost:
-        raise ChangedSince(lost)
+    conflicts: list[str] = []
+    result: dict[str, Any] = _revert("", body(before), body(after), body(now), conflicts)
+    if conflicts:
+        raise ChangedSince(conflicts)
     untouched = {key: value for key, value in now.get("metadata", {}).items() if key not in KEPT}
     status = {"status": now["status"]} if "status" in now else {}
     return {**result, "metadata": {**untouched, **result["metadata"]}, **status}
 
 
-def _revert(path: str, before: Any, after: Any, now: Any, lost: list[str]) -> Any:
+def _revert(path: str, before: Any, after: Any, now: Any, conflicts: list[str]) -> Any:
     if before == after or now == before:
         return now
     if now == after:
         return before
-    if all(isinstance(each, Mapping) for each in (before, after, now)):
+    if all(isinstance(version, Mapping) for version in (before, after, now)):
         reverted = {}
         for key in [*now, *(key for key in before if key not in now)]:
-            was, became, is_now = (each.get(key, ABSENT) for each in (before, after, now))
-            value = _revert(f"{path}.{key}".lstrip("."), was, became, is_now, lost)
+            was, became, is_now = (version.get(key, ABSENT) for version in (before, after, now))
+            value = _revert(f"{path}.{key}".lstrip("."), was, became, is_now, conflicts)
             if value is not ABSENT:
                 reverted[key] = value
         return reverted
-    if all(isinstance(each, list) for each in (before, after, now)) and len(before) == len(after) == len(now):
+    if all(isinstance(version, list) for version in (before, after, now)) and len(before) == len(after) == len(now):
         return [
-            _revert(f"{path}[{index}]", *items, lost)
+            _revert(f"{path}[{index}]", *items, conflicts)
             for index, items in enumerate(zip(before, after, now, strict=True))
         ]
-    lost.append(path)
+    conflicts.append(path)
     return now
 
 
 def fresh(data: Mapping[str, Any]) -> dict[str, Any]:
-    """A deleted object as it can be created again, without what belonged to its former life."""
+    """A deleted object prepared for re-creation, without the state of its previous instance."""
     keys = (*KEPT, "name", "namespace", "ownerReferences")
     metadata = {key: value for key, value in data.get("metadata", {}).items() if key in keys and key != "finalizers"}
-    again = {**{key: value for key, value in data.items() if key != "status"}, "metadata": metadata}
+    result = {**{key: value for key, value in data.items() if key != "status"}, "metadata": metadata}
     if data.get("kind") == "Pod":
-        again["spec"] = {key: value for key, value in data["spec"].items() if key != "nodeName"}
-    return again
+        result["spec"] = {key: value for key, value in data["spec"].items() if key != "nodeName"}
+    return result

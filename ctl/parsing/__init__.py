@@ -1,1 +1,1 @@
-"""Command lines: how commands are declared, parsed and explained."""
+"""Declares commands, parses command lines, and formats help."""

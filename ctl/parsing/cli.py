@@ -1,6 +1,6 @@
 """Declares commands: their functions, options and help texts, as data.
 
-``words.py`` parses command lines with the declarations, and ``helptext.py`` makes help pages of them. The
+``words.py`` parses command lines with the declarations, and ``helptext.py`` formats them as help pages. The
 decorators are used like click's, but click is imported only for help: it takes longer to load than most commands run.
 """
 
@@ -33,18 +33,18 @@ class Choice:
 
     def __call__(self, text: str) -> str:
         """Return the choice that ``text`` names. Raises ValueError if it names none."""
-        for each in self.choices:
-            if each == text or (self._ignores_case and each.lower() == text.lower()):
-                return each
+        for candidate in self.choices:
+            if candidate == text or (self._ignores_case and candidate.lower() == text.lower()):
+                return candidate
         raise ValueError(f"{text!r} is not one of {', '.join(map(repr, self.choices))}")
 
 
-def at_least(least: int) -> Function:
-    """A parameter type: a number from ``least``."""
+def at_least(minimum: int) -> Function:
+    """A parameter type: an integer of at least ``minimum``."""
 
     def convert(text: str) -> int:
-        if not text.isdecimal() or int(text) < least:
-            raise ValueError(f"{text!r} is not a number from {least}")
+        if not text.isdecimal() or int(text) < minimum:
+            raise ValueError(f"{text!r} is not an integer of at least {minimum}")
         return int(text)
 
     return convert
@@ -64,12 +64,12 @@ class Parameter:
 
     def __init__(self, kind: str, names: tuple[str, ...], attributes: Mapping[str, Any]) -> None:
         self.kind, self.names, self.attributes = kind, names, attributes
-        bare, long = [each for each in names if each[0] != "-"], [each for each in names if each.startswith("--")]
+        bare, long = [name for name in names if name[0] != "-"], [name for name in names if name.startswith("--")]
         self.name = (bare or long or names)[0].partition("/")[0].lstrip("-").replace("-", "_").lower()
         """The function's name for it: the name without dashes if there is one, else the first long option."""
 
     def __call__(self, function: Function) -> Function:
-        """Put it before the parameters that the function has."""
+        """Prepend this parameter to the function's parameters."""
         function.__dict__["parameters"] = [self, *function.__dict__.get("parameters", ())]
         return function
 
@@ -85,7 +85,7 @@ class Parameter:
 
     @property
     def is_required(self) -> bool:
-        """Whether the command line must have it."""
+        """Whether the parameter is required."""
         is_needed = self.kind == "argument" and not self.is_many and "default" not in self.attributes
         return bool(self.attributes.get("required", is_needed))
 
@@ -118,8 +118,8 @@ def options(*decorators: Function) -> Callable[[Function], Function]:
     """Several options as one decorator, in reading order."""
 
     def add(function: Function) -> Function:
-        for each in reversed(decorators):
-            function = each(function)
+        for decorator in reversed(decorators):
+            function = decorator(function)
         return function
 
     return add
@@ -145,7 +145,7 @@ class Command:
         """``function`` has the parameters and the help text. It also runs as the command, unless ``run`` is given.
 
         ``short_help`` is for the group's help page. With ``options_first``, the first argument ends the options, since
-        the words after it are another program's. A wrong command line exits with ``usage_code``.
+        the words after it belong to another program. An invalid command line exits with ``usage_code``.
         """
         self.run, self.short_help, self.options_first = run or function, short_help or None, options_first
         self.usage_code = usage_code
@@ -155,7 +155,7 @@ class Command:
 
 
 def command(name: str = "", **attributes: Any) -> Callable[[Function], Command]:
-    """Make a function a command."""
+    """Register a function as a command."""
     return lambda function: Command(function, name, **attributes)
 
 
@@ -187,9 +187,9 @@ class Group:
         return load(command) if isinstance(command, str) else command
 
 
-def load(place: str) -> Any:
+def load(location: str) -> Any:
     """Import the object at ``module:name``."""
-    module, _, name = place.partition(":")
+    module, _, name = location.partition(":")
     __import__(module)
     return getattr(sys.modules[module], name)
 
@@ -197,5 +197,5 @@ def load(place: str) -> Any:
 def echo(text: str | int = "", nl: bool = True, err: bool = False, raw: bool = False) -> None:
     """Print and flush, since the reader of a pipe may wait for the text. Escape control characters, unless the text is
     ``raw``: data for programs, or ctl's own terminal codes."""
-    shown = str(text) if raw else printable(str(text))
-    print(shown, end="\n" if nl else "", file=sys.stderr if err else sys.stdout, flush=True)
+    output = str(text) if raw else printable(str(text))
+    print(output, end="\n" if nl else "", file=sys.stderr if err else sys.stdout, flush=True)

@@ -1,4 +1,4 @@
-"""The replacements for docker's commands and flags that ctl has elsewhere or not at all. Pure.
+"""Hints for docker commands and flags that ctl has under another name, or does not support. Pure.
 
 Only the error message for an unknown command or option needs it, so nothing else imports it.
 """
@@ -13,7 +13,7 @@ _IMAGES = "build history import load login logout prune pull push save tag"
 _CONTAINERS = (
     "commit export inspect kill network pause port ps rename restart rm start stats stop unpause update volume"
 )
-_CLUSTERS = "a cluster replaces it: docs/from-docker.md has each command"
+_CLUSTERS = "a cluster replaces it: see docs/from-docker.md for each command"
 _ONE_BUILDER = "there is one builder, in the node's runtime: use 'ctl image build'"
 COMMANDS: dict[str, str] = {
     **{name: f"use 'ctl image {name}'" for name in _IMAGES.split()},
@@ -22,13 +22,13 @@ COMMANDS: dict[str, str] = {
     **dict.fromkeys(("buildx", "builder", "bake"), _ONE_BUILDER),
     "compose": "use 'ctl compose'",
     "containers": "use 'ctl container ps'",
-    "docker": "leave the word out: 'ctl container' and 'ctl image' have docker's commands",
+    "docker": "omit this word: 'ctl container' and 'ctl image' provide docker's commands",
     "events": "use 'ctl container events'",
     "images": "use 'ctl image ls'",
     "info": "use 'ctl container system info'",
     "manifest": "use 'ctl image inspect'; a build for several platforms creates an index",
     "rmi": "use 'ctl image rm'",
-    "search": "it is a service of Docker Hub: search on its page",
+    "search": "it is a Docker Hub service: search on its website",
     "system": "use 'ctl container system'",
     "version": "use 'ctl container system version'",
 }
@@ -39,11 +39,11 @@ _REALTIME = "CRI has no real-time scheduling: use --cpus and --cpu-shares"
 _WINDOWS = "it is for Windows containers"
 _BUILD_LIMITS = "RUN has no limits of its own"
 PULL: dict[str, str] = dict.fromkeys(
-    ("--all-tags", "-a"), "name each tag: the registry lists them at /v2/NAME/tags/list"
+    ("--all-tags", "-a"), "pull each tag by name: the registry lists them at /v2/NAME/tags/list"
 )
 """By flag, for ``ctl image pull``."""
-ONE_PLATFORM: dict[str, str] = {"--platform": "'ctl image pull --platform' chooses the one that the name stands for"}
-"""By flag, for commands on images that are here."""
+ONE_PLATFORM: dict[str, str] = {"--platform": "'ctl image pull --platform' selects the platform that a name refers to"}
+"""By flag, for commands on local images."""
 RUN: dict[str, str] = {
     **dict.fromkeys(("--blkio-weight", "--blkio-weight-device", "--device-read-bps", "--device-read-iops"), _BLOCK),
     **dict.fromkeys(("--device-write-bps", "--device-write-iops"), _BLOCK),
@@ -52,15 +52,15 @@ RUN: dict[str, str] = {
     "--annotation": "use --label",
     **dict.fromkeys(("--attach", "-a"), "'ctl container start --attach' attaches to a new container"),
     "--cgroup-parent": "the runtime chooses the cgroup: set limits with --memory, --cpus and --pids-limit",
-    "--device-cgroup-rule": "name the device with --device",
+    "--device-cgroup-rule": "add the device with --device",
     "--domainname": "use --hostname NAME.DOMAIN",
-    "--exec-opt": "each container has the runtime's own way to start: leave it out",
-    "--link-local-ip": "use --ip on a network of your own",
+    "--exec-opt": "the runtime decides how containers are started: omit it",
+    "--link-local-ip": "use --ip on a user-defined network",
     "--memory-reservation": "CRI has no soft limit for memory: use --memory",
     "--memory-swappiness": "use --memory-swap: the value of --memory means no swap",
     "--oom-kill-disable": "use --oom-score-adj",
     "--runtime": "a node has one runtime, which --runtime-endpoint before the command selects",
-    "--storage-opt": "a container's layer has no size of its own: write to a volume or to --tmpfs with a size",
+    "--storage-opt": "a container's layer has no size limit: write to a volume or to --tmpfs with a size",
     "--use-api-socket": "mount the socket in DOCKER_HOST of 'ctl env' with --volume",
     "--volume-driver": "the only driver is local: 'ctl container volume create --opt' mounts other file systems",
 }
@@ -70,15 +70,15 @@ BUILD: dict[str, str] = {
     **dict.fromkeys(("--cpuset-cpus", "--cpuset-mems", "--cgroup-parent", "--ulimit", "--resource"), _BUILD_LIMITS),
     "--allow": "--network host allows RUN --network=host",
     "--annotation": "use --label",
-    "--attest": "images get no attestations: leave it out",
+    "--attest": "images get no attestations: omit it",
     "--builder": _ONE_BUILDER,
     "--call": "a build checks the Dockerfile before its first step",
     "--check": "a build checks the Dockerfile before its first step",
-    "--compress": "the context is sent to this machine: leave it out",
+    "--compress": "the context is sent to the local runtime: omit it",
     "--isolation": _WINDOWS,
     "--no-cache-filter": "--no-cache builds all stages again; --target builds only one, and those that it needs",
     "--security-opt": "RUN has the privileges of a container without flags",
-    "--shm-size": "mount what needs more: RUN --mount=type=tmpfs,target=/dev/shm,size=1g",
+    "--shm-size": "mount a larger one: RUN --mount=type=tmpfs,target=/dev/shm,size=1g",
     "--squash": "end with a stage 'FROM scratch' and 'COPY --from=STAGE / /', which has one layer",
 }
 """By flag, for ``ctl image build``."""
@@ -87,11 +87,11 @@ BUILD: dict[str, str] = {
 def advice(path: Sequence[str], name: str) -> str:
     """The replacement for the command or option ``name`` of the command that ``path`` leads to; empty if docker has
     none of this name there."""
-    place = " ".join(path)
+    command = " ".join(path)
     if not name.startswith("-"):
-        return COMMANDS.get(name, "") if place in ("", "container", "image", "container system") else ""
+        return COMMANDS.get(name, "") if command in ("", "container", "image", "container system") else ""
     flags = {"image build": BUILD, "image pull": PULL}
     flags |= dict.fromkeys(("image history", "image inspect", "image load", "image push", "image save"), ONE_PLATFORM)
-    flags |= {"container rm": dict.fromkeys(("--link", "-l"), "a link ends with the container that has it")}
+    flags |= {"container rm": dict.fromkeys(("--link", "-l"), "a link is removed with its container")}
     flags |= dict.fromkeys(("container run", "container create", "container update"), RUN)
-    return flags.get(place, {}).get(name, "")
+    return flags.get(command, {}).get(name, "")

@@ -85,14 +85,14 @@ def selection(function: Function) -> Function:
 
 
 def deletion(function: Function) -> Function:
-    """Add the options that say how objects are deleted, for commands that may have to."""
+    """Add the options that control how objects are deleted, for commands that may delete them."""
     cascade = cli.option("--cascade", type=cli.choice(*CASCADES), default="background", flag_value="background")
     grace = cli.option(
         "--grace-period",
         type=int,
         default=-1,
         metavar="S",
-        help="Seconds that deleted objects get to terminate; default what they name.",
+        help="Seconds that deleted objects get to terminate; default their own grace period.",
     )
     wait = cli.option("--wait/--no-wait", default=False, help="Wait until deleted objects are gone.")
     limit = cli.option("--timeout", default="0s", metavar="DURATION", help="Maximum time to wait; 0: no limit.")
@@ -128,7 +128,7 @@ def output(formats: str = "json|yaml|name|jsonpath=...") -> Callable[[Function],
     return decorate
 
 
-_TEMPLATE = cli.option("--template", default="", metavar="TEMPLATE", help="The template for -o; by itself one of Go.")
+_TEMPLATE = cli.option("--template", default="", metavar="TEMPLATE", help="Template for -o; a Go template without -o.")
 _OWNERS = cli.option(
     "--show-managed-fields", "owners", is_flag=True, help="Keep managedFields in JSON and YAML output."
 )
@@ -169,14 +169,14 @@ def implied_validation(function: Function) -> Function:
 def saving(function: Function) -> Function:
     """Add ``--save-config``."""
     return cli.option(
-        "--save-config", "saves", is_flag=True, help="Remember the manifest in the object, as 'ctl apply' does."
+        "--save-config", "saves", is_flag=True, help="Save the manifest in an annotation, as 'ctl apply' does."
     )(function)
 
 
 def local(function: Function) -> Function:
     """Add ``--local``. The command's client is None then."""
     return cli.option(
-        "--local", is_flag=True, help="Change only what the files say, and send nothing: print it with -o."
+        "--local", is_flag=True, help="Modify the objects in the files without contacting the server; print with -o."
     )(function)
 
 

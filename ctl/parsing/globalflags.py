@@ -12,22 +12,22 @@ if TYPE_CHECKING:
 
 
 class PathFlag:
-    """An attribute that is a Path or None, and is given as text. It loads pathlib when it is read, since many commands
-    need not."""
+    """A Path or None that is set as a string. It imports pathlib only when it is read, because many commands do not
+    need it."""
 
     def __set_name__(self, owner: type, name: str) -> None:
         self._name = name
 
     def __get__(self, flags: Any, owner: type) -> Path | None:
-        given = vars(flags).get(self._name)
-        if not isinstance(given, str):
-            return given
+        value = vars(flags).get(self._name)
+        if not isinstance(value, str):
+            return value
         from pathlib import Path
 
-        return Path(given)
+        return Path(value)
 
-    def __set__(self, flags: Any, given: Path | str | None) -> None:
-        vars(flags)[self._name] = given
+    def __set__(self, flags: Any, value: Path | str | None) -> None:
+        vars(flags)[self._name] = value
 
 
 class GlobalFlags:

@@ -3,12 +3,12 @@
 from collections.abc import Sequence
 
 SHOWN_OF_GROUP = 5
-"""How many examples the page of a group shows."""
+"""The maximum number of examples on a group's help page."""
 
 EXAMPLES = """
 up
-up --nodes 3                        # three nodes on this machine
-up --port-offset 100                # beside another cluster
+up --nodes 3                        # three nodes on this host
+up --port-offset 100                # alongside another cluster
 run web --image=kubia:v1 --port=8080 --replicas=3
 run once --image=python:host --restart=Never -i -- python3 -V
 apply -f app.yaml
@@ -22,7 +22,7 @@ doctor
 doctor -o json
 demo
 upgrade
-token create --ttl 1h               # prints the command for the other machine
+token create --ttl 1h               # prints the join command for the other host
 token list
 token delete abcdef
 join 192.0.2.1:7443 --token TOKEN --ca-hash HASH
@@ -34,7 +34,7 @@ metrics apiserver
 metrics --prometheus > prometheus.yml
 lab up --machines 3
 lab list
-lab cut a b                         # no packet passes between a and b
+lab cut a b                         # drops all packets between a and b
 lab heal
 lab kill b
 lab start b

@@ -11,7 +11,7 @@ from ctl.parsing.cli import PATH, Choice, Command, Group, Parameter
 from ctl.parsing.helpexamples import examples_of
 
 Sections = Mapping[str, Mapping[str, tuple[str, str]]]
-"""The headings of the first page, and below each the commands, with their location and a one-line description."""
+"""The headings of the main help page, and below each the commands, with their location and a one-line description."""
 
 
 def page_of(root: Group, path: Sequence[str], sections: Sections) -> str:
@@ -33,8 +33,8 @@ def global_options(root: Group) -> str:
     """The options that every command takes."""
     formatter = click.HelpFormatter(width=120)
     page = _Page(root, "ctl")
-    shown = [record for each in page.params if (record := each.get_help_record(click.Context(page)))]
-    formatter.write_dl(shown)
+    records = [record for param in page.params if (record := param.get_help_record(click.Context(page)))]
+    formatter.write_dl(records)
     return formatter.getvalue()
 
 
@@ -53,7 +53,7 @@ class _Page(click.Group):
         command = self._declared.find(cmd_name)
         if isinstance(command, Group):
             return _Page(command, cmd_name)
-        return _of_command(command) if command else None
+        return _to_click_command(command) if command else None
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         if not self._sections:
@@ -64,13 +64,13 @@ class _Page(click.Group):
                 formatter.write_dl([(name.ljust(width), text) for name, (_, text) in commands.items()])
 
 
-def _of_command(declared: Command) -> click.Command:
+def _to_click_command(declared: Command) -> click.Command:
     parameters = _parameters(declared.parameters)
     return click.Command(declared.name, params=parameters, help=declared.text, short_help=declared.short_help)
 
 
 def _parameters(declared: Sequence[Parameter]) -> list[click.Parameter]:
-    return [_parameter(each) for each in declared]
+    return [_parameter(parameter) for parameter in declared]
 
 
 def _parameter(declared: Parameter) -> click.Parameter:

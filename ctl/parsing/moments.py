@@ -1,4 +1,4 @@
-"""Moments in the past as people write them: ``10m``, ``2 hours ago``, ``14:05``, a date, or a version. Pure."""
+"""Parses past points in time: ``10m``, ``2 hours ago``, ``14:05``, a date, or a resource version. Pure."""
 
 import re
 from datetime import datetime, timedelta
@@ -10,11 +10,11 @@ from protos.knarr import insight_pb2 as pb
 UNITS = {"s": 1, "m": 60, "h": 3600, "d": 86400, "w": 604800}
 AGO = re.compile(r"(?:(\d+(?:\.\d+)?)\s*|an?\s+)(s|m|h|d|w)[a-z]*\s*", re.IGNORECASE)
 FORMS = ("%H:%M", "%H:%M:%S", "%Y-%m-%d", "%Y-%m-%d %H:%M", "%Y-%m-%d %H:%M:%S", "%Y-%m-%dT%H:%M:%S")
-EXAMPLES = "write '10m', '2 hours ago', '14:05', '2026-01-31 14:05' or the number of a version"
+EXAMPLES = "use '10m', '2 hours ago', '14:05', '2026-01-31 14:05' or a resource version"
 
 
 def parse_moment(text: str, now: datetime) -> pb.MomentRequest:
-    """The moment that ``text`` names; ``now`` has the user's time zone. Raises CtlError."""
+    """The point in time that ``text`` specifies; ``now`` has the user's time zone. Raises CtlError."""
     text = text.strip()
     if text.isdecimal():
         return pb.MomentRequest(resource_version=text)
@@ -34,11 +34,11 @@ def parse_moment(text: str, now: datetime) -> pb.MomentRequest:
             if moment > now.replace(tzinfo=None):
                 moment -= timedelta(days=1)
         return pb.MomentRequest(time=moment.replace(tzinfo=now.tzinfo).isoformat())
-    raise CtlError(f"{text!r} is no moment: {EXAMPLES}")
+    raise CtlError(f"{text!r} is not a valid time: {EXAMPLES}")
 
 
 def _seconds_ago(text: str) -> float:
-    """Seconds of a text such as ``1h 30m`` or ``5 minutes ago``; 0 if it is none."""
+    """The seconds in a text such as ``1h 30m`` or ``5 minutes ago``; 0 if it is not a duration."""
     body = re.sub(r"\s*\bago$", "", text)
     parts = AGO.findall(body)
     if not parts or AGO.sub("", body):
@@ -47,7 +47,7 @@ def _seconds_ago(text: str) -> float:
 
 
 def local(text: str, now: datetime) -> str:
-    """An RFC 3339 time on the user's clock: the time alone if it is today's."""
+    """Format an RFC 3339 time in the user's time zone, without the date if it is today."""
     if not text:
         return "<unknown>"
     at = datetime.fromisoformat(text.replace("Z", "+00:00")).astimezone(now.tzinfo)

@@ -28,11 +28,11 @@ VARIABLES = {**BOOLEANS, "yes": True, "on": True, "no": False, "off": False}
 """The values of a flag in an environment variable, in lower case."""
 
 FILES = (".yaml", ".yml", ".json")
-"""Endings of manifests."""
+"""File extensions of manifests."""
 
 
 class UsageError(CtlError):
-    """The command line is wrong."""
+    """The command line is invalid."""
 
 
 class UnknownOption(UsageError):
@@ -60,52 +60,52 @@ def read(root: Group, words: Sequence[str], context_of: Callable[..., Any]) -> t
     command: Any = root
     path: list[str] = []
     try:
-        given, rest = _split(root.parameters, words, options_first=True)
-        context = context_of(**_values(root.parameters, given, ()))
+        raw, rest = _split(root.parameters, words, options_first=True)
+        context = context_of(**_values(root.parameters, raw, ()))
         while isinstance(command, Group):
             if command.alone and not rest:
-                return command.alone, context, _values(command.parameters, given, ())
+                return command.alone, context, _values(command.parameters, raw, ())
             if not rest:
                 raise HelpWanted
-            _enter(command, root, context, given, rest[0])
+            _enter(command, root, context, raw, rest[0])
             command = _find(command, rest[0], path)
             context.command_path = path
             options_first = isinstance(command, Group) or command.options_first
-            given, rest = _split([*root.parameters, *command.parameters], rest[1:], options_first)
+            raw, rest = _split([*root.parameters, *command.parameters], rest[1:], options_first)
             for option in root.parameters:
-                if option in given:
-                    setattr(context, option.name, _value(option, given[option]))
-        return command, context, _values(command.parameters, given, rest)
+                if option in raw:
+                    setattr(context, option.name, _value(option, raw[option]))
+        return command, context, _values(command.parameters, raw, rest)
     except UsageError as err:
         raise _with_hint(err, command, path) from None
     except HelpWanted:
         raise HelpWanted(*path) from None
 
 
-def _enter(group: Group, root: Group, context: Any, given: Given, name: str) -> None:
-    """Use the options of a group, of which the command ``name`` follows."""
+def _enter(group: Group, root: Group, context: Any, raw: Given, name: str) -> None:
+    """Process the options of a group that precede the command ``name``."""
     if group.begin:
-        group.begin(context, **_values(group.parameters, given, ()))
-    elif own := [option for option in given if option not in root.parameters]:
+        group.begin(context, **_values(group.parameters, raw, ()))
+    elif group_options := [option for option in raw if option not in root.parameters]:
         if name not in group.commands and name not in group.aliases:
             raise UsageError(f"Got unexpected extra argument ({name})")
-        raise UsageError(f"{own[0].names[0]} goes after {name}, or without it")
+        raise UsageError(f"{group_options[0].names[0]} must follow {name}, or be used without it")
 
 
 def _find(group: Group, name: str, path: list[str]) -> Any:
     """The command of a group, whose name is added to ``path``. Raises UsageError with a suggestion."""
     command = group.find(name)
     if command is None:
-        known = [each for each in (*group.commands, *group.aliases) if not each.startswith("_")]
-        hint = _instead(path, name) or _similar(name, known)
+        known = [candidate for candidate in (*group.commands, *group.aliases) if not candidate.startswith("_")]
+        hint = _replacement_hint(path, name) or _suggestion(name, known)
         raise UsageError(f'unknown command "{name}" for "{" ".join(["ctl", *path])}"{hint}')
     path.append(group.aliases.get(name, name))
     return command
 
 
 def _with_hint(err: UsageError, command: Any, path: Sequence[str]) -> UsageError:
-    """The error with the command for help, and the exit code of ``command``."""
-    if isinstance(err, UnknownOption) and (hint := _instead(path, err.name)):
+    """Add the help command to the error message, and set the exit code of ``command``."""
+    if isinstance(err, UnknownOption) and (hint := _replacement_hint(path, err.name)):
         err = UnknownOption(err.name, hint)
     if path == ["run"] and str(err).startswith(("Missing option '--image'", "No such option")):
         err = UsageError(f"{err}\nTo run an image as 'docker run' does, use 'ctl container run'")
@@ -115,11 +115,11 @@ def _with_hint(err: UsageError, command: Any, path: Sequence[str]) -> UsageError
     return hinted
 
 
-def _instead(path: Sequence[str], name: str) -> str:
-    """The replacement for a command or option that docker has, or of a kind or file in the place of a command."""
+def _replacement_hint(path: Sequence[str], name: str) -> str:
+    """A hint for a docker command or option, or for a kind or file name that was used as a command."""
     from ctl.parsing.dockers import advice
 
-    hint = f"name files with -f, as -f {name}" if name.endswith(FILES) else advice(path, name)
+    hint = f"specify files with -f, as in -f {name}" if name.endswith(FILES) else advice(path, name)
     if not hint and not path and not name.startswith("-"):
         from control.api.kinds import UnknownKind, by_name
 
@@ -131,11 +131,11 @@ def _instead(path: Sequence[str], name: str) -> str:
     return f": {hint}" if hint else ""
 
 
-def _similar(name: str, known: Sequence[str]) -> str:
+def _suggestion(name: str, known: Sequence[str]) -> str:
     from difflib import get_close_matches
 
-    near = get_close_matches(name, known, 1)
-    return f"; did you mean {near[0]}?" if near else ""
+    matches = get_close_matches(name, known, 1)
+    return f"; did you mean {matches[0]}?" if matches else ""
 
 
 def _names(parameters: Iterable[Parameter]) -> Names:
@@ -153,57 +153,57 @@ def _split(parameters: Iterable[Parameter], words: Iterable[str], options_first:
     Raises UsageError, HelpWanted.
     """
     names = _names([HELP, *parameters])
-    given: Given = {}
+    raw: Given = {}
     others: list[str] = []
-    left = [*words]
-    while left:
-        word = left.pop(0)
+    remaining = [*words]
+    while remaining:
+        word = remaining.pop(0)
         if word == "--":
             break
         if word.startswith("-") and word != "-":
-            option, value = _take(names, word, left)
+            option, value = _take(names, word, remaining)
             if option is HELP:
                 raise HelpWanted
             if isinstance(option, Ignored):
                 echo(f"Warning: {option.names[0]} has no effect in ctl", err=True)
-            given.setdefault(option, []).append(value)
+            raw.setdefault(option, []).append(value)
             continue
         others.append(word)
         if options_first:
             break
-    return given, [*others, *left]
+    return raw, [*others, *remaining]
 
 
-def _take(names: Names, word: str, left: list[str]) -> tuple[Parameter, str | bool]:
+def _take(names: Names, word: str, remaining: list[str]) -> tuple[Parameter, str | bool]:
     """The option at the beginning of ``word``, and its value, which is in the same word or in the next one."""
     name = word.partition("=")[0] if word.startswith("--") else word[:2]
     if name not in names:
-        raise UnknownOption(name, _similar(name, [*names]))
+        raise UnknownOption(name, _suggestion(name, [*names]))
     option, value = names[name]
     is_alone, is_set = name == word, word.startswith("=", len(name))
     text = word[len(name) + is_set :]
     if value is None:
-        return option, _following(option, name, left) if is_alone else text
+        return option, _next_value(option, name, remaining) if is_alone else text
     if is_set:
         if text not in BOOLEANS:
-            raise UsageError(f'invalid argument "{text}" for "{name}": it is true or false')
+            raise UsageError(f'invalid argument "{text}" for "{name}": must be true or false')
         return option, value is BOOLEANS[text]
     if not is_alone:
-        left.insert(0, f"-{text}")  # -it is -i -t
+        remaining.insert(0, f"-{text}")  # -it is -i -t
     return option, value
 
 
-def _following(option: Parameter, name: str, left: list[str]) -> str:
+def _next_value(option: Parameter, name: str, remaining: list[str]) -> str:
     """The value of an option that ends its word."""
-    if "flag_value" in option.attributes and not (left and _fits(option, left[0])):
+    if "flag_value" in option.attributes and not (remaining and _fits(option, remaining[0])):
         return str(option.attributes["flag_value"])
-    if not left:
+    if not remaining:
         raise UsageError(f"Option '{name}' requires an argument")
-    return left.pop(0)
+    return remaining.pop(0)
 
 
 def _fits(option: Parameter, text: str) -> bool:
-    """Whether the text is a value of an option that can go without one. If not, it is an argument."""
+    """Whether the text is a valid value for an option whose value is optional. If not, it is an argument."""
     try:
         _convert(option, text)
     except UsageError:
@@ -211,21 +211,21 @@ def _fits(option: Parameter, text: str) -> bool:
     return True
 
 
-def _values(parameters: Sequence[Parameter], given: Given, words: Iterable[str]) -> dict[str, Any]:
+def _values(parameters: Sequence[Parameter], raw: Given, words: Iterable[str]) -> dict[str, Any]:
     """The values of all parameters, by name. Arguments take theirs from ``words``, each as many as it may."""
-    values, left = {}, [*words]
+    values, remaining = {}, [*words]
     for parameter in parameters:
-        texts = given.get(parameter, [])
-        if parameter.kind == "argument" and left:
-            texts = [left.pop(0)]
+        texts = raw.get(parameter, [])
+        if parameter.kind == "argument" and remaining:
+            texts = [remaining.pop(0)]
             if parameter.attributes.get("nargs") == -1:
-                texts += left
-                left.clear()
+                texts += remaining
+                remaining.clear()
         values[parameter.name] = _value(parameter, texts)
-    if left:
+    if remaining:
         takes_files = any("--filename" in parameter.names for parameter in parameters)
-        hint = f"; name files with -f, as -f {left[0]}" if takes_files else ""
-        raise UsageError(f"Got unexpected extra argument{'s' if left[1:] else ''} ({' '.join(left)}){hint}")
+        hint = f"; specify files with -f, as in -f {remaining[0]}" if takes_files else ""
+        raise UsageError(f"Got unexpected extra argument{'s' if remaining[1:] else ''} ({' '.join(remaining)}){hint}")
     return values
 
 
@@ -234,9 +234,9 @@ def _value(parameter: Parameter, texts: Sequence[str | bool]) -> Any:
     if not texts and (text := os.environ.get(parameter.attributes.get("envvar", ""))):
         texts = [VARIABLES.get(text.lower(), text) if parameter.is_flag else text]
     if not texts and parameter.is_required:
-        raise UsageError(f"Missing {parameter.kind} {_shown(parameter)}")
+        raise UsageError(f"Missing {parameter.kind} {_display_name(parameter)}")
     if parameter.is_many:
-        return tuple(_convert(parameter, each) for each in texts)
+        return tuple(_convert(parameter, item) for item in texts)
     return _convert(parameter, texts[-1]) if texts else parameter.default
 
 
@@ -249,11 +249,11 @@ def _convert(parameter: Parameter, value: str | bool) -> Any:
         return BOOLEANS[value] if kind is bool else kind(value)
     except (KeyError, ValueError) as err:
         names = {int: "integer", float: "number", bool: "boolean"}
-        why = f"{value!r} is not a valid {names[kind]}" if kind in names else str(err)
-        raise UsageError(f"Invalid value for {_shown(parameter)}: {why}") from None
+        reason = f"{value!r} is not a valid {names[kind]}" if kind in names else str(err)
+        raise UsageError(f"Invalid value for {_display_name(parameter)}: {reason}") from None
 
 
-def _shown(parameter: Parameter) -> str:
+def _display_name(parameter: Parameter) -> str:
     """The names of an option, or what help calls an argument; with the choices if there are any."""
     if parameter.kind == "option":
         return " / ".join(f"'{name}'" for name in parameter.names if name.startswith("-"))

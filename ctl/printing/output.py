@@ -1,4 +1,4 @@
-"""``-o``: objects as JSON, YAML, names, chosen columns, or by a template: JSONPath's or Go's."""
+"""``-o``: prints objects as JSON, YAML, names or custom columns, or with a JSONPath or Go template."""
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
@@ -23,7 +23,7 @@ EXAMPLES = {
 }
 """Formats that need an argument, each with an example."""
 SAME = {"template": "go-template", "templatefile": "go-template-file"}
-"""Other names of formats."""
+"""Aliases of formats."""
 DOCUMENTS = ("yaml", "kyaml", "json")
 """Formats with all fields."""
 
@@ -67,7 +67,7 @@ def _template(form: str, path: Path) -> str:
     if form != "custom-columns-file":
         return text
     names, paths = (line.split() for line in text.splitlines()[:2])
-    return ",".join(f"{name}:{where}" for name, where in zip(names, paths, strict=True))
+    return ",".join(f"{name}:{field_path}" for name, field_path in zip(names, paths, strict=True))
 
 
 def format_objects(output: Output, objects: Sequence[Any], as_list: bool, headers: bool = True) -> str:
@@ -146,5 +146,5 @@ def dry_run_note(mode: str) -> str:
 
 
 def is_namespaced(obj: Any) -> bool:
-    """Whether objects of this kind live in namespaces."""
+    """Whether objects of this kind are namespaced."""
     return by_message(obj).namespaced

@@ -28,7 +28,7 @@ def shown(rows: Sequence[Mapping[str, Any]], form: str, columns: Mapping[str, st
     """The rows in the format ``form``: JSON lines, a template rendered for each row, or a table. The columns of the
     table are those of its template, else ``columns`` (headings by name).
 
-    Raises CtlError for a wrong template.
+    Raises CtlError for an invalid template.
     """
     if form == "json":
         return "".join(

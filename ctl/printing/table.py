@@ -1,4 +1,4 @@
-"""Columns as kubectl aligns them: three spaces apart, left, nothing after the last cell. Pure."""
+"""Formats tables as kubectl does: left-aligned columns three spaces apart, with no trailing padding. Pure."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ if TYPE_CHECKING:
 
 GAP = 3
 CELL_MIN = 6
-"""Least width of a column, its gap included."""
+"""The minimum width of a column, including its gap."""
 
 
 def render(header: Sequence[str], rows: Sequence[Sequence[str]]) -> str:

@@ -1,4 +1,4 @@
-"""Elastic tab stops, as Go's text/tabwriter lays out what kubectl describes. Pure.
+"""Elastic tab stops, like Go's text/tabwriter, which kubectl describe uses. Pure.
 
 A cell is text ended by a tab. A column is a run of consecutive lines that have a cell there, and is as wide as its
 widest cell plus a gap; so blocks of lines align among themselves and not with the rest.
@@ -16,7 +16,7 @@ GAP = 2
 
 
 def layout(lines: Sequence[str]) -> str:
-    """The lines with their tabs turned into blanks, each ended by a newline."""
+    """Expand the tabs in the lines to spaces, and end each line with a newline."""
     cells = [printable(line).split("\t") for line in lines]
     widths: list[list[int]] = [[] for _ in cells]
     _measure(cells, widths, 0, len(cells), 0)

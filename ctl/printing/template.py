@@ -1,4 +1,4 @@
-"""The part of Go's text/template that people write after ``--format`` and ``-o go-template=``. Pure.
+"""The subset of Go's text/template that is commonly used with ``--format`` and ``-o go-template=``. Pure.
 
 Fields ``{{.A.B}}``, functions (FUNCTIONS is the list) also in brackets, ``{{(index .A 0).B}}``, and pipes; ``{{if}}``,
 ``{{else}}``, ``{{else if}}``, ``{{range}}`` (also ``$k, $v :=``), ``{{with}}``, ``{{end}}``; variables, set by
@@ -17,7 +17,7 @@ from ctl.errors import fail
 from ctl.printing.zero import MAPS, Unset, unset
 
 Scope = ChainMap[str, Any]
-"""``.`` is the value at hand; ``$`` the root; ``$name`` variables, those of the innermost block first."""
+"""``.`` is the current value; ``$`` the root; ``$name`` variables, those of the innermost block first."""
 
 
 class Fields(dict[str, Any]):
@@ -36,7 +36,7 @@ TOKEN = re.compile(r'"(?:[^"\\]|\\.)*"|`[^`]*`|\)[\w.]*|\$?\.?[\w.\-$]+|\.|[(|]|
 
 
 def render(template: str, root: Any) -> str:
-    """Render the template for one document. Raises CtlError for a wrong template or an unknown field."""
+    """Render the template for one document. Raises CtlError for an invalid template or an unknown field."""
     return _block(_parts(template), ChainMap({".": root, "$": root}), ())[0]
 
 
@@ -83,8 +83,8 @@ def _action(text: str, scope: Scope) -> str:
     name, value = assigns[1], _pipeline(text[assigns.end() :], scope)
     if not assigns[2] and name not in scope:
         fail(f'template: undefined variable "{name}"')
-    holder = scope if assigns[2] else next(names for names in scope.maps if name in names)
-    holder[name] = value
+    variables = scope if assigns[2] else next(names for names in scope.maps if name in names)
+    variables[name] = value
     return ""
 
 
@@ -110,8 +110,7 @@ def _control(word: str, condition: str, parts: Iterator[tuple[bool, str]], scope
 
 
 def _pairs(value: Any, source: str) -> list[tuple[Any, Any]]:
-    """The items that ``{{range}}`` goes through: (key or index, element) each. A number stands for those from 0 to
-    it."""
+    """The (key or index, element) pairs that ``{{range}}`` iterates over. An integer N iterates from 0 to N - 1."""
     if isinstance(value, Mapping):
         return sorted(value.items())
     if isinstance(value, int) and not isinstance(value, bool):
@@ -148,13 +147,13 @@ def _else_at(body: list[tuple[bool, str]]) -> int:
 
 def _pipeline(text: str, scope: Scope) -> Any:
     tokens = deque(TOKEN.findall(text))
-    value = _piped(tokens, scope)
+    value = _eval_pipeline(tokens, scope)
     if tokens:
         fail(f"template: {text.strip()}: {tokens[0]} is not expected")
     return value
 
 
-def _piped(tokens: deque[str], scope: Scope) -> Any:
+def _eval_pipeline(tokens: deque[str], scope: Scope) -> Any:
     """Evaluate commands up to a bracket or the end. Each command gets the value of the one before."""
     value = _command(tokens, scope, [])
     while tokens and tokens[0] == "|":
@@ -163,7 +162,7 @@ def _piped(tokens: deque[str], scope: Scope) -> Any:
     return value
 
 
-def _command(tokens: deque[str], scope: Scope, given: list[Any]) -> Any:
+def _command(tokens: deque[str], scope: Scope, piped: list[Any]) -> Any:
     if not tokens:
         fail("template: an action is empty")
     name = tokens[0]
@@ -177,7 +176,7 @@ def _command(tokens: deque[str], scope: Scope, given: list[Any]) -> Any:
     while tokens and tokens[0] != "|" and not tokens[0].startswith(")"):
         operands.append(_operand(tokens, scope))
     try:
-        return FUNCTIONS[name](*operands, *given)
+        return FUNCTIONS[name](*operands, *piped)
     except (AttributeError, TypeError, KeyError, IndexError, ValueError) as err:
         fail(f"template: {name}: {err}")
 
@@ -190,12 +189,12 @@ def _labels(value: Any) -> Mapping[str, str]:
 def _operand(tokens: deque[str], scope: Scope) -> Any:
     token = tokens.popleft()
     if token == "(":
-        value = _piped(tokens, scope)
+        value = _eval_pipeline(tokens, scope)
         if not tokens or not tokens[0].startswith(")"):
             fail("template: a ) is missing")
         return _fields(value, tokens.popleft().removeprefix(")").removeprefix("."))
     if token.startswith('"'):
-        return _quoted(token)
+        return _unquote(token)
     if token.startswith("`"):
         return token.strip("`")
     if re.fullmatch(r"-?\d+", token):
@@ -208,7 +207,7 @@ def _operand(tokens: deque[str], scope: Scope) -> Any:
     return _fields(scope[head or "."], path)
 
 
-def _quoted(token: str) -> Any:
+def _unquote(token: str) -> Any:
     try:
         return json.loads(token)
     except ValueError:
@@ -216,13 +215,13 @@ def _quoted(token: str) -> Any:
 
 
 def _fields(value: Any, path: str) -> Any:
-    above = ""
+    parent = ""
     for name in path.split(".") if path else ():
         if isinstance(value, Fields) or (isinstance(value, Mapping) and name in value):
             value = value[name]
-            value, above = unset(name) if value is None else value, name
+            value, parent = unset(name) if value is None else value, name
             value = Strings(value) if name == "Labels" and isinstance(value, dict) else value
-        elif value is None or value == {} or above in MAPS:
+        elif value is None or value == {} or parent in MAPS:
             return None
         else:
             fail(f"template: there is no field {name} (.{path})")
@@ -240,8 +239,8 @@ def _index(value: Any, *keys: Any) -> Any:
     for key in keys:
         if isinstance(value, Unset):
             return ""
-        nothing = "" if isinstance(value, Strings) else None
-        value = value.get(key, nothing) if isinstance(value, Mapping) else value[key]
+        default = "" if isinstance(value, Strings) else None
+        value = value.get(key, default) if isinstance(value, Mapping) else value[key]
     return value
 
 

@@ -1,4 +1,4 @@
-"""Fills the templates of ``-o``: JSONPath's, Go's, and custom columns. Pure."""
+"""Renders the ``-o`` formats that take a template: JSONPath, Go templates, and custom columns. Pure."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ if TYPE_CHECKING:
 
 
 def fill(form: str, template: str, document: dict[str, Any], headers: bool) -> str:
-    """The text that a template of this form makes of a document, which is an object or a List."""
+    """Render a template of this format for a document, which is an object or a List."""
     if form == "custom-columns":
         return _columns(template, document["items"] if document["kind"] == "List" else [document], headers)
     if form == "jsonpath":

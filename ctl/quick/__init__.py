@@ -1,4 +1,5 @@
-"""Commands that people type all day, as the apiserver does them: ctl only sends the words and prints the answer.
+"""Fast paths for the most common commands: ctl sends the arguments, and prints what the API server renders.
 
-Each module has a command's flags, and leaves what the server cannot do to the module of the same name in ``ctl.verbs``.
+Each module declares a command's flags, and falls back to the module of the same name in ``ctl.verbs`` for everything
+that the server cannot do.
 """

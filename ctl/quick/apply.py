@@ -1,4 +1,4 @@
-"""``ctl apply``: its flags, and manifests that the server applies. ``ctl.verbs.apply`` does all else."""
+"""``ctl apply``: its flags, and the fast path in which the server applies manifests. See ``ctl.verbs.apply``."""
 
 from __future__ import annotations
 
@@ -19,15 +19,15 @@ if TYPE_CHECKING:
 @output()
 @validation
 @cli.option("--server-side", is_flag=True, help="Use server-side apply, which tracks the owners of fields.")
-@cli.option("--force-conflicts", is_flag=True, help="With --server-side: take over fields that others own.")
-@cli.option("--subresource", default="", metavar="NAME", help="With --server-side: the part to apply, such as status.")
-@cli.option("-l", "--selector", default="", metavar="LABELS", help="Only objects with these labels, such as app=web.")
-@cli.option("--prune", is_flag=True, help="Delete applied objects that the files no longer have. Needs -l or --all.")
-@cli.option("--all", "everything", is_flag=True, help="With --prune: whatever labels the objects have.")
+@cli.option("--force-conflicts", is_flag=True, help="With --server-side: take over fields that other managers own.")
+@cli.option("--subresource", default="", metavar="NAME", help="With --server-side: the subresource, such as status.")
+@cli.option("-l", "--selector", default="", metavar="LABELS", help="Label selector, such as app=web.")
+@cli.option("--prune", is_flag=True, help="Delete applied objects that are no longer in the files. Needs -l or --all.")
+@cli.option("--all", "everything", is_flag=True, help="With --prune: select all objects, regardless of labels.")
 @cli.option(
     "--prune-allowlist", "allowed", multiple=True, metavar="GROUP/VERSION/KIND", help="Kinds to prune; repeatable."
 )
-@cli.option("--force", is_flag=True, help="Delete and create an object that cannot be changed as the file says.")
+@cli.option("--force", is_flag=True, help="Delete and recreate an object that cannot be updated.")
 @cli.option(
     "--overwrite/--no-overwrite",
     default=True,
@@ -35,8 +35,8 @@ if TYPE_CHECKING:
 )
 @deletion
 def from_files(context: Context, **values: Any) -> None:
-    """Make objects be as a file says: create those that are missing, change those that differ."""
-    if not _done(context, values):
+    """Create or update objects from a file."""
+    if not _try_fast_path(context, values):
         in_general(context, "apply", values)
 
 
@@ -54,8 +54,8 @@ FAST_OPTIONS = ("files",)
 """The options that the fast path implements."""
 
 
-def _done(context: Context, values: dict[str, Any]) -> bool:
-    """Whether the server has applied the manifests. If not, nothing has changed."""
+def _try_fast_path(context: Context, values: dict[str, Any]) -> bool:
+    """Apply the manifests on the server. Returns False, with nothing changed, if the fast path does not apply."""
     if not values["files"] or not uses_only(FAST_OPTIONS, from_files, values):
         return False
     server = server_of(context)

@@ -1,4 +1,4 @@
-"""``ctl delete``: its flags, and objects that the server deletes. ``ctl.verbs.delete`` does all else."""
+"""``ctl delete``: its flags, and the fast path in which the server deletes objects. See ``ctl.verbs.delete``."""
 
 from __future__ import annotations
 
@@ -39,25 +39,25 @@ FAST_SELECTORS = ("selector", "field_selector", "everything", "all_namespaces")
 @cli.option("--timeout", default="0s", metavar="DURATION", help="Maximum time to wait; 0: no limit.")
 @cli.option("--cascade", type=cli.choice(*CASCADES), default="background", flag_value="background")
 @cli.option("--ignore-not-found", is_flag=True, help="Exit with 0 if the object does not exist.")
-@cli.option("-i", "--interactive", is_flag=True, help="Ask before anything is deleted.")
+@cli.option("-i", "--interactive", is_flag=True, help="Ask for confirmation before deleting.")
 @cli.option("--raw", default="", metavar="PATH", help="Send a DELETE to this path of Kubernetes' HTTP API.")
 def delete(context: Context, **values: Any) -> None:
     """Delete objects: 'ctl delete pod x y', 'ctl delete rc/x svc/y', 'ctl delete pods -l app=x'."""
-    if not _done(context, values):
+    if not _try_fast_path(context, values):
         in_general(context, "delete", values)
 
 
-def _done(context: Context, values: dict[str, Any]) -> bool:
-    """Whether the server has deleted the objects. If not, nothing has changed."""
-    files, wanted = values["files"], split(values["resources"])
-    if bool(files) == bool(wanted) or values["output_format"] not in ("", "name"):
+def _try_fast_path(context: Context, values: dict[str, Any]) -> bool:
+    """Delete the objects on the server. Returns False, with nothing changed, if the fast path does not apply."""
+    files, targets = values["files"], split(values["resources"])
+    if bool(files) == bool(targets) or values["output_format"] not in ("", "name"):
         return False
-    selection = ("files",) if files else () if any(names for _, names in wanted) else FAST_SELECTORS
+    selection = ("files",) if files else () if any(names for _, names in targets) else FAST_SELECTORS
     if not uses_only((*FAST_OPTIONS, *selection), delete, values):
         return False
     if values["everything"] and (values["selector"] or values["field_selector"]):
         return False
-    if values["wait"] and has_more_servers(context):  # the general form goes on waiting when this server is lost
+    if values["wait"] and has_more_servers(context):  # the full path keeps waiting if this server goes down
         return False
     server = server_of(context)
     if server is None:
@@ -87,11 +87,11 @@ def _done(context: Context, values: dict[str, Any]) -> bool:
 
 
 def grace_s(period: int, now: bool, force: bool) -> int | None:
-    """The seconds that an object gets to terminate; None for what it names itself. Raises CtlError."""
+    """The grace period in seconds; None for the object's own. Raises CtlError."""
     if now and period >= 0:
         raise CtlError("--now and --grace-period cannot be specified together")
     if period == 0 and not force:
-        return 1  # as in kubectl: at once, but wait for the node
+        return 1  # as in kubectl: immediately, but wait for the node
     if force and period < 0:
         return 0
     return 1 if now else (period if period >= 0 else None)

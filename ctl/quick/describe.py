@@ -1,4 +1,4 @@
-"""``ctl describe``: its flags, and what the server describes. ``ctl.verbs.describe`` does all else."""
+"""``ctl describe``: its flags, and the fast path in which the server renders the text. See ``ctl.verbs.describe``."""
 
 from __future__ import annotations
 
@@ -26,17 +26,17 @@ FAST_OPTIONS = ("all_namespaces", "selector", "field_selector")
 )
 def describe(context: Context, **values: Any) -> None:
     """Show details of objects: 'ctl describe pod x', 'ctl describe nodes', 'ctl describe rc/kubia svc/web'."""
-    if not _print(context, values):
+    if not _try_fast_path(context, values):
         in_general(context, "describe", values)
 
 
-def _print(context: Context, values: dict[str, Any]) -> bool:
-    """Print what the server describes. False if it cannot, or if something is wrong."""
-    wanted = split(values["resources"])
+def _try_fast_path(context: Context, values: dict[str, Any]) -> bool:
+    """Print the server's descriptions. Returns False if the fast path does not apply, or on an error."""
+    targets = split(values["resources"])
     has_selectors = values["selector"] or values["field_selector"]
-    if not wanted or not uses_only(FAST_OPTIONS, describe, values):
+    if not targets or not uses_only(FAST_OPTIONS, describe, values):
         return False
-    if any(names for _, names in wanted) and (has_selectors or values["all_namespaces"]):
+    if any(names for _, names in targets) and (has_selectors or values["all_namespaces"]):
         return False
     server = server_of(context)
     if server is None:
@@ -48,21 +48,21 @@ def _print(context: Context, values: dict[str, Any]) -> bool:
         label_selector=values["selector"],
         field_selector=values["field_selector"],
     )
-    answer = server.ask("Describe", request, "DescribeResponse")
-    if answer is None:
+    response = server.ask("Describe", request, "DescribeResponse")
+    if response is None:
         return False
     from ctl.printing.tabs import layout
 
-    for number, each in enumerate(answer.descriptions):
-        lines = [_with_moments(line, answer.mark) for line in each.lines]
+    for number, description in enumerate(response.descriptions):
+        lines = [_localize_times(line, response.mark) for line in description.lines]
         cli.echo(("\n\n" if number else "") + layout(lines), nl=False)
-    if not answer.descriptions:
+    if not response.descriptions:
         cli.echo("No resources found" + (f" in {namespace} namespace." if namespace else ""), err=True)
     return True
 
 
-def _with_moments(line: str, mark: str) -> str:
-    """The line with its moments in the time zone of this process."""
+def _localize_times(line: str, mark: str) -> str:
+    """Format the timestamps in the line in the local time zone."""
     if mark not in line:
         return line
     import time

@@ -11,7 +11,7 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
 BYTES_MAX = 1 << 16
-"""How much the server parses for a command."""
+"""The maximum size of the manifests that the server parses for a command."""
 DEFINITION = "CustomResourceDefinition"
 """Kinds that a manifest defines may also be used in it. Only ctl can do that."""
 
@@ -24,8 +24,8 @@ def manifests_of(files: Sequence[str]) -> list[str] | None:
         texts = [decode_text(_bytes_of(name)) for name in files]
     except (OSError, ValueError):
         return None
-    whole = sum(map(len, texts))
-    return texts if whole <= BYTES_MAX and not any(DEFINITION in text for text in texts) else None
+    total = sum(map(len, texts))
+    return texts if total <= BYTES_MAX and not any(DEFINITION in text for text in texts) else None
 
 
 def _bytes_of(name: str) -> bytes:

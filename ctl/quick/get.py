@@ -1,4 +1,4 @@
-"""``ctl get``: its flags, and what the server prints. ``ctl.verbs.get`` does all else."""
+"""``ctl get``: its flags, and the fast path in which the server renders the output. See ``ctl.verbs.get``."""
 
 from __future__ import annotations
 
@@ -19,11 +19,11 @@ FAST_OPTIONS = ("all_namespaces", "selector", "field_selector", "output_format",
 FAST_TABLE_OPTIONS = ("watch", "watch_only", "show_labels", "label_columns", "show_kind")
 """The options that it implements only for tables."""
 DOCUMENTS = ("yaml", "json", "name")
-"""Forms of output that the server makes."""
+"""The output formats that the server renders."""
 PATIENCE_S, PAUSE_S = 3.0, 0.1
-"""How long a watch waits for a server that is gone, and how often it looks."""
+"""How long a watch waits for an unreachable server, and the interval between retries."""
 TEMPLATES = ("jsonpath", "custom-columns", "go-template")
-"""Forms that this process makes of the objects' JSON."""
+"""The formats that ctl renders from the objects' JSON."""
 
 
 @cli.command()
@@ -40,33 +40,33 @@ TEMPLATES = ("jsonpath", "custom-columns", "go-template")
 @cli.option("--no-headers", is_flag=True, help="Do not print column headers.")
 @cli.option("--sort-by", default="", metavar="PATH", help="Sort by a field, such as .metadata.creationTimestamp.")
 @cli.option("--ignore-not-found", is_flag=True, help="Exit with 0 if the object does not exist.")
-@cli.option("--at", "moment", default="", metavar="TIME", help="Show the past: '10 minutes ago', '14:05', a version.")
+@cli.option("--at", "moment", default="", metavar="TIME", help="Show a past state: '10m ago', '14:05' or a version.")
 @cli.option("--raw", default="", metavar="PATH", help="Request this path from Kubernetes' HTTP API.")
-@cli.option("--subresource", type=cli.choice("status", "scale", "resize"), help="Show this part of the objects.")
+@cli.option("--subresource", type=cli.choice("status", "scale", "resize"), help="Show this subresource.")
 @cli.option(
-    "--output-watch-events", "with_events", is_flag=True, help="With --watch: show the type of each change, too."
+    "--output-watch-events", "with_events", is_flag=True, help="With --watch: also show the type of each event."
 )
 def get(context: Context, **values: Any) -> None:
     """Display objects: 'ctl get pods', 'ctl get rc,svc -o wide', 'ctl get pod/x -o yaml', 'ctl get all -A'."""
-    if not _print(context, values):
+    if not _try_fast_path(context, values):
         in_general(context, "get", values)
 
 
-def _print(context: Context, values: dict[str, Any]) -> bool:
-    """Print what the server makes. False if it cannot, or if something is wrong: ``ctl.verbs.get`` tells what."""
-    wanted = split(values["resources"])
+def _try_fast_path(context: Context, values: dict[str, Any]) -> bool:
+    """Print the server's output. False if the fast path does not apply, or on an error, which the full path reports."""
+    targets = split(values["resources"])
     form, _, template = values["output_format"].partition("=")
     is_table = form in ("", "wide")
     allowed = FAST_OPTIONS + FAST_TABLE_OPTIONS if is_table else FAST_OPTIONS
-    if not wanted or not uses_only(allowed, get, values) or bool(template) != (form in TEMPLATES):
+    if not targets or not uses_only(allowed, get, values) or bool(template) != (form in TEMPLATES):
         return False
     if not is_table and form not in DOCUMENTS + TEMPLATES:
         return False
-    has_names = any(names for _, names in wanted)
+    has_names = any(names for _, names in targets)
     if has_names and (values["all_namespaces"] or values["selector"] or values["field_selector"]):
         return False
     is_watch = values["watch"] or values["watch_only"]
-    if is_watch and has_more_servers(context):  # the general form goes on when this server is lost
+    if is_watch and has_more_servers(context):  # the full path fails over if this server goes down
         return False
     server = server_of(context, "tables" if is_table else "answers")
     if server is None:
@@ -75,7 +75,7 @@ def _print(context: Context, values: dict[str, Any]) -> bool:
         server.namespace = ""
     if is_table:
         return _watch(server, values) if is_watch else _print_tables(server, values)
-    answer = server.ask(
+    response = server.ask(
         "Documents",
         server.messages.DocumentsRequest(
             wanted=wanted_of(server, values["resources"]),
@@ -87,9 +87,9 @@ def _print(context: Context, values: dict[str, Any]) -> bool:
         ),
         "DocumentsResponse",
     )
-    if answer is None:
+    if response is None:
         return False
-    text = answer.text
+    text = response.text
     if form in TEMPLATES:
         import json
 
@@ -101,19 +101,19 @@ def _print(context: Context, values: dict[str, Any]) -> bool:
 
 
 def _print_tables(server: Any, values: dict[str, Any]) -> bool:
-    answer = server.ask("Tables", _request(server, values), "TablesResponse")
-    if answer is None:
+    response = server.ask("Tables", _request(server, values), "TablesResponse")
+    if response is None:
         return False
     has_header = not values["no_headers"]
-    texts = [_text(table, has_header) for table in answer.tables]
+    texts = [_text(table, has_header) for table in response.tables]
     cli.echo(("\n" if has_header else "").join(texts), nl=False)
     if not texts:
-        where = f" in {server.namespace} namespace." if server.namespace and answer.namespaced else ""
+        where = f" in {server.namespace} namespace." if server.namespace and response.namespaced else ""
         cli.echo(f"No resources found{where}", err=True)
     return True
 
 
-def _request(server: Any, values: dict[str, Any], **more: Any) -> Any:
+def _request(server: Any, values: dict[str, Any], **fields: Any) -> Any:
     return server.messages.TablesRequest(
         wanted=wanted_of(server, values["resources"]),
         namespace=server.namespace,
@@ -123,7 +123,7 @@ def _request(server: Any, values: dict[str, Any], **more: Any) -> Any:
         show_kind=values["show_kind"],
         label_columns=[key for part in values["label_columns"] for key in part.split(",")],
         show_labels=values["show_labels"],
-        **more,
+        **fields,
     )
 
 
@@ -138,23 +138,23 @@ def _text(table: Any, has_header: bool) -> str:
 
 def _watch(server: Any, values: dict[str, Any]) -> bool:
     """Print the objects and their changes until Ctrl-C. Survives a restart of the server. False if nothing was printed
-    and the server refuses. Raises Unavailable if it stays away."""
+    and the server rejects the request. Raises Unavailable if the server remains unreachable."""
     import time
 
     from knarr.rpc.calls import CallFailed
 
-    shown, version, heard_at = Growing(), "", 0.0
+    printer, version, failed_at = Growing(), "", 0.0
     while True:
         request = _request(server, values, only_changes=values["watch_only"], resource_version=version)
         try:
             for table in server.call("WatchTables", request, "Table", None):
-                version, heard_at = table.resource_version, 0.0
-                has_header = not shown.widths and not values["no_headers"]
-                cli.echo(shown.text(_rows(table)[0 if has_header else 1 :]), nl=False)
+                version, failed_at = table.resource_version, 0.0
+                has_header = not printer.widths and not values["no_headers"]
+                cli.echo(printer.text(_rows(table)[0 if has_header else 1 :]), nl=False)
         except CallFailed as err:
             if not version:
                 return False
-            heard_at = heard_at or time.monotonic()
-            if DETAILS in err.metadata or time.monotonic() - heard_at > PATIENCE_S:
+            failed_at = failed_at or time.monotonic()
+            if DETAILS in err.metadata or time.monotonic() - failed_at > PATIENCE_S:
                 raise server.error(err) from err
             time.sleep(PAUSE_S)

@@ -1,4 +1,4 @@
-"""``ctl logs``: its flags, and the log of one container. ``ctl.verbs.logs`` does all else."""
+"""``ctl logs``: its flags, and the fast path for the log of one container. See ``ctl.verbs.logs``."""
 
 from __future__ import annotations
 
@@ -26,27 +26,27 @@ FAST_OPTIONS = ("container", "follow", "previous", "timestamps", "tail", "limit_
 @cli.option("-f", "--follow", is_flag=True, help="Follow the log.")
 @cli.option("-p", "--previous", is_flag=True, help="Print the log of the previous instance.")
 @cli.option("--timestamps", is_flag=True, help="Show the time of each line.")
-@cli.option("--tail", type=int, default=-1, metavar="N", help="Only the last N lines.")
-@cli.option("--since", default="", metavar="DURATION", help="Only lines newer than this duration, such as 5m.")
-@cli.option("--since-time", default="", metavar="RFC3339", help="Only lines after this time (RFC 3339).")
+@cli.option("--tail", type=int, default=-1, metavar="N", help="Show only the last N lines.")
+@cli.option("--since", default="", metavar="DURATION", help="Show only lines newer than this duration, such as 5m.")
+@cli.option("--since-time", default="", metavar="RFC3339", help="Show only lines after this time (RFC 3339).")
 @cli.option("--limit-bytes", type=int, default=0, metavar="N", help="Stop after N bytes.")
 @cli.option("--prefix", is_flag=True, help="Prefix each line with pod and container.")
 @cli.option("--all-pods", is_flag=True, help="Print the logs of all pods of TYPE/NAME, with --prefix.")
-@cli.option("--ignore-errors", is_flag=True, help="Go on with the other containers if one has no log.")
-@cli.option("--max-log-requests", "most", type=int, metavar="N", help="With -f: refuse to follow more containers.")
+@cli.option("--ignore-errors", is_flag=True, help="Continue with the other containers if one has no log.")
+@cli.option("--max-log-requests", "most", type=int, metavar="N", help="With -f: maximum number of logs to follow.")
 @cli.Ignored("--insecure-skip-tls-verify-backend", is_flag=True)
 def logs(context: Context, **values: Any) -> None:
     """Print a container's log: 'ctl logs POD', 'ctl logs -f rc/kubia', 'ctl logs -l run=kubia --prefix'."""
-    if not _print(context, values):
+    if not _try_fast_path(context, values):
         in_general(context, "logs", values)
 
 
-def _print(context: Context, values: dict[str, Any]) -> bool:
-    """Print the log of a container of a pod. False if something else is named, or the server refuses."""
+def _try_fast_path(context: Context, values: dict[str, Any]) -> bool:
+    """Print the log of a pod's container. False if the target is not a pod, or the server rejects the request."""
     words = values["words"]
     if len(words) not in ((1,) if values["container"] else (1, 2)) or not uses_only(FAST_OPTIONS, logs, values):
         return False
-    if values["follow"] and has_more_servers(context):  # the general form goes on when this server is lost
+    if values["follow"] and has_more_servers(context):  # the full path fails over if this server goes down
         return False
     kind, slash, name = words[0].rpartition("/")
     if slash and kind not in ("pod", "pods", "po"):
@@ -68,10 +68,10 @@ def _print(context: Context, values: dict[str, Any]) -> bool:
     chunks = server.stream("Log", request, "LogChunk")
     try:
         if values["follow"]:
-            for each in chunks:
-                write_all(STDOUT, each.data)
+            for chunk in chunks:
+                write_all(STDOUT, chunk.data)
         else:  # a slow reader, such as a pager, could otherwise exceed the server's timeout
-            write_all(STDOUT, b"".join([each.data for each in chunks]))
+            write_all(STDOUT, b"".join([chunk.data for chunk in chunks]))
     except NotDone:
         return False
     return True

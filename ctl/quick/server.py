@@ -1,4 +1,4 @@
-"""Asks the apiserver to do the work of a command, without google.protobuf, the kinds and what else that would load."""
+"""A minimal API server client for the fast paths. It imports neither google.protobuf nor the kinds."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 TIMEOUT_S = 30.0
 """The default of ``--request-timeout``."""
 DETAILS = "grpc-status-details-bin"
-"""The trailer that all errors of a server have, other than those of a connection."""
+"""The trailer that is present in all errors from a server, but not in connection errors."""
 GLOBAL_FLAGS = ("config", "state_dir", "namespace", "command_path")
 """The attributes of the context that the fast path implements: three global flags, and the name of the command."""
 
@@ -32,42 +32,42 @@ class Server:
         self.address, self.namespace, self.messages = access.server, namespace, messages
         self._files: Any = Files(access.cert, access.key, access.ca)
 
-    def ask(self, method: str, request: Any, answer: str) -> Any:
-        """The answer to a read; None if it is an error, which the general form of the command will meet and explain."""
+    def ask(self, method: str, request: Any, response_type: str) -> Any:
+        """Return the response to a read; None for an error, which the full path of the command then reports."""
         from knarr.rpc.calls import CallFailed
 
         try:
-            [response] = self.call(method, request, answer, TIMEOUT_S)
+            [response] = self.call(method, request, response_type, TIMEOUT_S)
         except CallFailed:
             return None
         for text in dict.fromkeys(response.warnings):
             cli.echo(f"Warning: {text}", err=True)
         return response
 
-    def stream(self, method: str, request: Any, answer: str) -> Iterator[Any]:
-        """Yield the answers as they come. Raises NotDone if there is none and the server has changed nothing, and an
-        ApiError for all other failures."""
+    def stream(self, method: str, request: Any, response_type: str) -> Iterator[Any]:
+        """Yield the responses as they arrive. Raises FallbackNeeded if there is none and the server has changed
+        nothing, and an ApiError for all other failures."""
         from knarr.rpc.calls import CallFailed
 
-        has_begun = False
+        has_started = False
         try:
-            for each in self.call(method, request, answer, None):
-                has_begun = True
-                yield each
+            for response in self.call(method, request, response_type, None):
+                has_started = True
+                yield response
         except CallFailed as err:
-            if not has_begun and (err.is_unsent or err.code == "UNIMPLEMENTED" or DETAILS in err.metadata):
+            if not has_started and (err.is_unsent or err.code == "UNIMPLEMENTED" or DETAILS in err.metadata):
                 raise NotDone from err
             raise self.error(err) from err
 
     def say(self, method: str, request: Any) -> bool:
-        """Print what the server says while it works. False if it has done nothing. Raises Failure(1) at the end if a
-        part of the work failed, and what ``stream`` raises."""
+        """Print the server's output while it works. Returns False if it has done nothing. Raises Failure(1) at the end
+        if part of the work failed, and what ``stream`` raises."""
         failed = False
         try:
-            for said in self.stream(method, request, "Said"):
-                failed |= said.failed
-                cli.echo(said.err, nl=False, err=True)
-                cli.echo(said.out, nl=False)
+            for output in self.stream(method, request, "Said"):
+                failed |= output.failed
+                cli.echo(output.err, nl=False, err=True)
+                cli.echo(output.out, nl=False)
         except NotDone:
             return False
         if failed:
@@ -76,12 +76,12 @@ class Server:
             raise Failure(1)
         return True
 
-    def call(self, method: str, request: Any, answer: str, timeout_s: float | None) -> Iterator[Any]:
-        """Yield the answers as they come. Raises CallFailed."""
+    def call(self, method: str, request: Any, response_type: str, timeout_s: float | None) -> Iterator[Any]:
+        """Yield the responses as they arrive. Raises CallFailed."""
         from knarr.rpc.calls import Service
         from knarr.rpc.plain import Method
 
-        parse = getattr(self.messages, answer).FromString
+        parse = getattr(self.messages, response_type).FromString
         service = Service(
             self.address, {method: Method(f"/knarr.cluster.v1.Cluster/{method}", parse, False)}, self._files
         )
@@ -98,14 +98,14 @@ class Server:
 
 
 class NotDone(Exception):
-    """The server has not done the work: ctl does it."""
+    """The server has not done the work, so ctl must fall back to the full path."""
 
 
 def uses_only(allowed: Collection[str], command: cli.Command, values: dict[str, Any]) -> bool:
     """Whether all options of ``command`` have their defaults, except the ``allowed`` ones.
 
     Each fast path lists the options that it implements. Any other option, including one that is added later, sends the
-    command to its general form.
+    command to its full path.
     """
     return all(
         values[option.name] == (() if option.is_many else option.default)
@@ -115,7 +115,7 @@ def uses_only(allowed: Collection[str], command: cli.Command, values: dict[str, 
 
 
 def server_of(context: Context, file: str = "answers") -> Server | None:
-    """The server to ask with the messages of a .proto file. None if the flags or the config need more than this."""
+    """A client that uses the messages of a .proto file. None if the flags or the config need the full client."""
     from ctl.connecting.access import access_of
 
     has_more = any(
@@ -142,7 +142,7 @@ def wanted_of(server: Server, words: Sequence[str]) -> list[Any]:
 
 
 def split(words: Sequence[str]) -> list[tuple[str, Sequence[str]]]:
-    """The types with their names, see ``wanted_of``."""
+    """The types with their names, see ``to_targets``."""
     if not any("/" in word for word in words):
         types = words[0].split(",") if words else []
         return [] if types[1:] and words[1:] else [(name, words[1:]) for name in types]
@@ -151,7 +151,7 @@ def split(words: Sequence[str]) -> list[tuple[str, Sequence[str]]]:
 
 
 def in_general(context: Context, module: str, values: dict[str, Any], **attributes: Any) -> None:
-    """Run the general form of a command, which is the function ``module`` in the module ``ctl.verbs.<module>``."""
+    """Run the full path of a command, which is the function ``module`` in the module ``ctl.verbs.<module>``."""
     from ctl.command import cluster_command
 
     function = getattr(__import__(f"ctl.verbs.{module}", fromlist=[module]), module)

@@ -1,1 +1,1 @@
-"""kubectl's commands, a file each."""
+"""kubectl's commands, one module per command."""

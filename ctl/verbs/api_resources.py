@@ -49,37 +49,37 @@ async def api_resources(
     output_format: str | None,
     no_headers: bool,
 ) -> None:
-    """List the kinds that the server serves, with their short names."""
-    preferred: dict[tuple[str, str], Resource] = {}  # the server tells the preferred version of a kind first
-    for each in await client.resources():
-        preferred.setdefault((_group(each), each.plural), each)
+    """List the API resources that the server supports, with their short names."""
+    preferred: dict[tuple[str, str], Resource] = {}  # the server lists the preferred version of a kind first
+    for resource in await client.resources():
+        preferred.setdefault((_group(resource), resource.plural), resource)
     needed, members = {*verbs.split(",")} - {""}, {*categories.split(",")} - {""}
     resources = [
-        each
-        for each in preferred.values()
-        if (namespaced is None or each.namespaced == namespaced)
-        and (group is None or _group(each) == group)
-        and needed <= {*_verbs(each)}
-        and members <= {*each.categories}
+        resource
+        for resource in preferred.values()
+        if (namespaced is None or resource.namespaced == namespaced)
+        and (group is None or _group(resource) == group)
+        and needed <= {*_verbs(resource)}
+        and members <= {*resource.categories}
     ]
-    resources.sort(key=lambda each: (_group(each), each.plural))
+    resources.sort(key=lambda resource: (_group(resource), resource.plural))
     if order:
-        resources.sort(key=lambda each: each.plural if order == "name" else each.type.kind)
+        resources.sort(key=lambda resource: resource.plural if order == "name" else resource.type.kind)
     if output_format == "name":
-        for each in resources:
-            cli.echo(f"{each.plural}.{_group(each)}" if _group(each) else each.plural)
+        for resource in resources:
+            cli.echo(f"{resource.plural}.{_group(resource)}" if _group(resource) else resource.plural)
         return
     wide = output_format == "wide"
     rows = [
         (
-            each.plural,
-            ",".join(each.short_names),
-            each.type.api_version,
-            str(each.namespaced).lower(),
-            each.type.kind,
-            *([",".join(_verbs(each)), ",".join(each.categories)] if wide else []),
+            resource.plural,
+            ",".join(resource.short_names),
+            resource.type.api_version,
+            str(resource.namespaced).lower(),
+            resource.type.kind,
+            *([",".join(_verbs(resource)), ",".join(resource.categories)] if wide else []),
         )
-        for each in resources
+        for resource in resources
     ]
     header = (*HEADER, "VERBS", "CATEGORIES") if wide else HEADER
     cli.echo(render(() if no_headers else header, rows), nl=False)
@@ -87,6 +87,6 @@ async def api_resources(
 
 @cluster_command("api-versions")
 async def api_versions(context: Context, client: Client) -> None:
-    """List the versions of the API that the server serves, as GROUP/VERSION."""
-    for version in sorted({each.type.api_version for each in await client.resources()}):
+    """List the API versions that the server supports, as GROUP/VERSION."""
+    for version in sorted({resource.type.api_version for resource in await client.resources()}):
         cli.echo(version)

@@ -1,4 +1,4 @@
-"""``ctl apply``: changes objects to match a file, and keeps fields that the file does not mention."""
+"""``ctl apply``: creates or updates objects from a file, and keeps fields that the file does not mention."""
 
 from collections.abc import Sequence
 from typing import Any
@@ -16,8 +16,8 @@ from ctl.parsing.flags import refuse_with, warn_ignored
 from ctl.verbs.pruning import Deletion, pruned
 from ctl.verbs.writing import write_each
 
-YIELD = """Others own these fields. Take them over with --force-conflicts; or take them out of the file to leave them to
-their owners; or have the value there that they have now, and own them together."""
+YIELD = """Other managers own these fields. To take them over, use --force-conflicts. To leave them to their owners,
+remove them from the file. To share ownership, set them to their current values."""
 
 
 async def apply(
@@ -39,7 +39,7 @@ async def apply(
     overwrite: bool,
     **deletion: Any,
 ) -> None:
-    """Do what ``ctl.quick.apply`` leaves to this function."""
+    """The full path of ``ctl.quick.apply``."""
     if not files:
         raise CtlError("must specify one of -f and -k")
     if prune and bool(selector) == everything:
@@ -70,27 +70,29 @@ async def apply(
         raise CtlError("no objects passed to apply")
     applied: list[Any] = []
 
-    async def one(manifest: Manifest) -> tuple[Any, str]:
+    async def apply_manifest(manifest: Manifest) -> tuple[Any, str]:
         place(manifest.obj, namespace, explicit)
         if server_side:
-            done = await apply_on_server(client, manifest, dry_run, force_conflicts, context.field_manager, subresource)
+            result = await apply_on_server(
+                client, manifest, dry_run, force_conflicts, context.field_manager, subresource
+            )
         else:
             try:
-                done = await apply_one(client, manifest, dry_run, overwrite=overwrite)
+                result = await apply_one(client, manifest, dry_run, overwrite=overwrite)
             except (errors.Conflict, errors.Invalid):
                 if not force:
                     raise
-                done = await _recreate(client, manifest, rules), "configured"
-        applied.append(done[0])
-        return done
+                result = await _recreate(client, manifest, rules), "configured"
+        applied.append(result[0])
+        return result
 
-    await write_each(manifests, one, output_format, dry_run)
+    await write_each(manifests, apply_manifest, output_format, dry_run)
     if prune:
         await pruned(client, applied, selector, allowed, explicit, dry_run, output_format, rules)
 
 
 async def _recreate(client: Client, manifest: Manifest, rules: Deletion) -> Any:
-    """Replace an object by a new one. Returns that."""
+    """Delete an object, create it again, and return the new one."""
     obj = manifest.obj
     await rules.delete(client, obj, waits=True)
     obj.metadata.resourceVersion = ""
@@ -101,8 +103,8 @@ async def _recreate(client: Client, manifest: Manifest, rules: Deletion) -> Any:
 async def apply_on_server(
     client: Client, manifest: Manifest, mode: str, force: bool, manager: str | None, subresource: str
 ) -> tuple[Any, str]:
-    """Apply one object with server-side apply; returns the result and what was done. Raises CtlError if others own
-    fields of it, unless ``force`` takes them over."""
+    """Apply one object with server-side apply; returns the result and what was done. Raises CtlError if other managers
+    own any of its fields, unless ``force`` takes them over."""
     if mode == "client":
         raise CtlError("--dry-run=client doesn't work with --server-side (did you mean --dry-run=server instead?)")
     obj = manifest.obj

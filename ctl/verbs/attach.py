@@ -1,4 +1,4 @@
-"""``ctl attach``: connects to the streams of a container's first process."""
+"""``ctl attach``: connects to the streams of a container's main process."""
 
 from control.client import Client
 from ctl.command import cluster_command
@@ -12,13 +12,13 @@ from ctl.parsing import cli
 @cluster_command(in_loop=True)
 @cli.argument("pod_name", metavar="POD|TYPE/NAME")
 @cli.option("-i", "--stdin", is_flag=True, help="Pass stdin to the command.")
-@cli.option("-t", "--tty", is_flag=True, help="Use a terminal.")
+@cli.option("-t", "--tty", is_flag=True, help="Allocate a TTY.")
 @cli.option("-c", "--container", default="", help="Container name; default the pod's default or first container.")
-@cli.option("-q", "--quiet", is_flag=True, help="Print only what the container prints.")
+@cli.option("-q", "--quiet", is_flag=True, help="Print only the container's output.")
 async def attach(
     context: Context, client: Client, pod_name: str, stdin: bool, tty: bool, container: str, quiet: bool
 ) -> None:
-    """Join a running container: its output from now on, and with -i its input."""
+    """Attach to the output of a running container, and with -i to its input."""
     pod = await pod_named(client, pod_name, context.current_namespace(), quiet=quiet)
     code = await attach_to(client, pod, container_of(pod, container), stdin, tty)
     if code:

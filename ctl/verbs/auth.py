@@ -19,7 +19,7 @@ from protos.k8s.authentication_v1_pb2 import SelfSubjectReview
 @cluster_command("whoami")
 @output()
 async def whoami(context: Context, client: Client, output_format: str) -> None:
-    """Show the name and the groups that the server knows you by, and how you proved who you are."""
+    """Show your user name and groups, and how you were authenticated."""
     review = await client.create(SelfSubjectReview())
     if output_format:
         return cli.echo(format_objects(parse_output(output_format), [review], as_list=False), nl=False, raw=True)
@@ -32,9 +32,9 @@ async def whoami(context: Context, client: Client, output_format: str) -> None:
 
 @cluster_command("can-i")
 @cli.argument("words", nargs=-1, metavar="VERB TYPE[/NAME]|/PATH")
-@cli.option("-A", "--all-namespaces", is_flag=True, help="List resources of all namespaces.")
+@cli.option("-A", "--all-namespaces", is_flag=True, help="Check the action in all namespaces.")
 @cli.option("--list", "lists", is_flag=True, help="List all allowed actions.")
-@cli.option("--no-headers", is_flag=True, help="With --list: no column names.")
+@cli.option("--no-headers", is_flag=True, help="With --list: do not print column headers.")
 @cli.option("-q", "--quiet", is_flag=True, help="Print nothing; exit with 0 for yes, 1 for no.")
 @cli.option("--subresource", default="", metavar="NAME", help="Subresource, such as log or scale.")
 async def can_i(
@@ -47,7 +47,7 @@ async def can_i(
     quiet: bool,
     subresource: str,
 ) -> None:
-    """Ask whether an action is allowed: 'ctl auth can-i delete pods', 'ctl auth can-i list secrets --as=ann'."""
+    """Check whether an action is allowed: 'ctl auth can-i delete pods', 'ctl auth can-i list secrets --as=ann'."""
     namespace = "" if all_namespaces else context.current_namespace()
     if lists:
         if words:
@@ -59,10 +59,10 @@ async def can_i(
     warn_ignored("without --list", {"--no-headers": no_headers})
     if words[1].startswith("/"):
         refuse_with("a non-resource URL", {"--subresource": subresource})
-    wanted = _attributes(words[0], words[1], subresource, namespace)
+    attributes = _attributes(words[0], words[1], subresource, namespace)
     review = pb.SelfSubjectAccessReview()
-    field = "nonResourceAttributes" if isinstance(wanted, pb.NonResourceAttributes) else "resourceAttributes"
-    getattr(review.spec, field).CopyFrom(wanted)
+    field = "nonResourceAttributes" if isinstance(attributes, pb.NonResourceAttributes) else "resourceAttributes"
+    getattr(review.spec, field).CopyFrom(attributes)
     allowed = (await client.create(review)).status.allowed
     if not quiet:
         cli.echo("yes" if allowed else "no")
@@ -71,23 +71,25 @@ async def can_i(
 
 
 def _attributes(
-    verb: str, what: str, subresource: str, namespace: str
+    verb: str, target: str, subresource: str, namespace: str
 ) -> pb.ResourceAttributes | pb.NonResourceAttributes:
-    if what.startswith("/"):
-        return pb.NonResourceAttributes(path=what, verb=verb)
-    word, _, name = what.partition("/")
-    wanted = pb.ResourceAttributes(verb=verb, resource=word, subresource=subresource, name=name, namespace=namespace)
+    if target.startswith("/"):
+        return pb.NonResourceAttributes(path=target, verb=verb)
+    word, _, name = target.partition("/")
+    attributes = pb.ResourceAttributes(
+        verb=verb, resource=word, subresource=subresource, name=name, namespace=namespace
+    )
     try:
         kind = by_name(word)
     except UnknownKind:
         if word != "*":
             cli.echo(f"Warning: the server doesn't have a resource type '{word}'\n", err=True)
-        return wanted
-    wanted.resource, wanted.group = kind.plural, kind.group
+        return attributes
+    attributes.resource, attributes.group = kind.plural, kind.group
     if not kind.namespaced:
         cli.echo(f"Warning: resource '{kind.plural}' is not namespace scoped" + _in_group(kind.group) + "\n", err=True)
-        wanted.namespace = ""
-    return wanted
+        attributes.namespace = ""
+    return attributes
 
 
 def _in_group(group: str) -> str:
@@ -100,4 +102,4 @@ async def _list(client: Client, namespace: str, no_headers: bool) -> None:
     cli.echo(render(() if no_headers else access.COLUMNS, rows), nl=False)
 
 
-auth = cli.Group("Ask who you are, and what you may do.", {"can-i": can_i, "whoami": whoami})
+auth = cli.Group("Inspect your identity and permissions.", {"can-i": can_i, "whoami": whoami})

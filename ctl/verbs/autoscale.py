@@ -52,7 +52,7 @@ async def autoscale(
     recursive: bool,
     saves: bool,
 ) -> None:
-    """Scale by use: 'ctl autoscale deployment kubia --min=2 --max=5 --cpu=80%'."""
+    """Create an autoscaler for a workload: 'ctl autoscale deployment kubia --min=2 --max=5 --cpu=80%'."""
     if cpu and cpu_percent is not None:
         raise CtlError("--cpu-percent and --cpu are mutually exclusive")
     requests = requests_of(context, words, files, recursive)
@@ -60,7 +60,7 @@ async def autoscale(
         one_object(words)
     ]
     if others:
-        raise CtlError("name exactly one object, as TYPE NAME or TYPE/NAME")
+        raise CtlError("specify exactly one object, as TYPE NAME or TYPE/NAME")
     if "scale" not in kind.subresources:
         raise CtlError(f"a {kind.singular} cannot be scaled")
     namespace = requests[0].within(context.current_namespace())

@@ -1,4 +1,4 @@
-"""``ctl certificate``: decides on requests for certificates, and revokes certificates."""
+"""``ctl certificate``: approves or denies certificate signing requests, and revokes certificates."""
 
 import json
 import re
@@ -23,14 +23,14 @@ OPPOSITE = {"Approved": "Denied", "Denied": "Approved"}
 @cluster_command()
 @cli.argument("names", nargs=-1, required=True)
 async def approve(context: Context, client: Client, names: Sequence[str]) -> None:
-    """Approve requests for certificates. Their signer then issues the certificates."""
+    """Approve certificate signing requests. Their signer then issues the certificates."""
     await _decide(client, names, "Approved")
 
 
 @cluster_command()
 @cli.argument("names", nargs=-1, required=True)
 async def deny(context: Context, client: Client, names: Sequence[str]) -> None:
-    """Deny requests for certificates. This is final."""
+    """Deny certificate signing requests. This cannot be undone."""
     await _decide(client, names, "Denied")
 
 
@@ -50,47 +50,47 @@ async def _decide(client: Client, names: Sequence[str], decision: str) -> None:
 @cluster_command()
 @cli.argument("names", nargs=-1, required=True)
 async def revoke(context: Context, client: Client, names: Sequence[str]) -> None:
-    """Make the API refuse all certificates that these users or nodes (node/NAME) have got so far.
+    """Revoke all certificates issued so far to these users or nodes (node/NAME).
 
-    Certificates issued later work. Those of the group system:masters and of control planes need 'ctl recover
+    Certificates issued later are valid. For the group system:masters and for control plane nodes, use 'ctl recover
     --new-keys' instead.
     """
     users = [re.sub(r"^nodes?/", PREFIX, name) for name in names]
-    planes = (await client.list(Node, label_selector=CONTROL_PLANE)).items
-    fixed = {PREFIX + node.metadata.name for node in planes}
+    control_planes = (await client.list(Node, label_selector=CONTROL_PLANE)).items
+    privileged = {PREFIX + node.metadata.name for node in control_planes}
     if context.is_own_cluster():
         from ctl.local.state.pki import identities
         from ctl.local.state.settings import read_settings
 
-        fixed |= {each.user for each in identities(read_settings(context.layout))}
+        privileged |= {identity.user for identity in identities(read_settings(context.layout))}
     for user in users:
-        if user in fixed or user == "kubernetes-admin":
-            raise CtlError(f"whoever has the key of {user} may have the CA's, too: run 'ctl recover --new-keys'")
-    await _list_as_revoked(client, users)
+        if user in privileged or user == "kubernetes-admin":
+            raise CtlError(f"anyone with the key of {user} may also have the CA's key: run 'ctl recover --new-keys'")
+    await _record_revocations(client, users)
     for request in (await client.list(CertificateSigningRequest)).items:
         if request.spec.username in users:
             with suppress(errors.NotFound):
                 await client.delete(CertificateSigningRequest, request.metadata.name)
-    await _list_as_revoked(client, users)  # again, for certificates that were signed meanwhile
+    await _record_revocations(client, users)  # again, for certificates that were signed in the meantime
     time.sleep(1)  # noqa: ASYNC251 - certificates have whole seconds, and the next command may issue one
     for user in users:
         cli.echo(f"the certificates of {user} are revoked")
 
 
-async def _list_as_revoked(client: Client, users: Sequence[str]) -> None:
+async def _record_revocations(client: Client, users: Sequence[str]) -> None:
     while True:
         try:
-            listed = await client.get(ConfigMap, revocations.NAME, revocations.NAMESPACE)
+            config_map = await client.get(ConfigMap, revocations.NAME, revocations.NAMESPACE)
         except errors.NotFound:
-            listed = ConfigMap(metadata={"name": revocations.NAME, "namespace": revocations.NAMESPACE})
-        revoked = {**revocations.parse(listed.data[revocations.KEY]), **dict.fromkeys(users, int(time.time()))}
-        listed.data[revocations.KEY] = json.dumps(revoked, indent=2)
+            config_map = ConfigMap(metadata={"name": revocations.NAME, "namespace": revocations.NAMESPACE})
+        revoked = {**revocations.parse(config_map.data[revocations.KEY]), **dict.fromkeys(users, int(time.time()))}
+        config_map.data[revocations.KEY] = json.dumps(revoked, indent=2)
         with suppress(errors.Conflict, errors.AlreadyExists):
-            await (client.update if listed.metadata.resourceVersion else client.create)(listed)
+            await (client.update if config_map.metadata.resourceVersion else client.create)(config_map)
             return
 
 
 certificate = cli.Group(
-    "Approve or deny requests for certificates, or revoke certificates.",
+    "Approve or deny certificate signing requests, or revoke certificates.",
     {"approve": approve, "deny": deny, "revoke": revoke},
 )

@@ -8,7 +8,7 @@ from ctl.parsing import cli
 
 @cluster_command("cluster-info")
 async def cluster_info(context: Context, client: Client) -> None:
-    """Say where the control plane answers; it is asked first."""
+    """Check that the control plane responds, and print its address."""
     await client.version()
     url = client.server if client.is_http else f"{'https' if context.target().tls else 'http'}://{client.server}"
     cli.echo(f"Kubernetes control plane is running at {url}")

@@ -8,7 +8,7 @@ from ctl.parsing import cli
 @cli.command()
 @cli.argument("shell", type=cli.choice(*SCRIPTS), default="bash")
 def completion(context: Context, shell: str) -> None:
-    """Print the script for commands, flags, and the names of what there is.
+    """Print a shell script that completes commands, flags and resource names.
 
     \b
     bash: echo 'source <(ctl completion bash)' >> ~/.bashrc

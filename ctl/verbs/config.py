@@ -52,7 +52,7 @@ def _require(config: dict[str, Any], name: str) -> dict[str, Any]:
 @cli.command()
 @cli.option("--raw", is_flag=True, help="Show tokens, passwords and keys.")
 @cli.option("--minify", is_flag=True, help="Show only the current context, its cluster and its user.")
-@cli.option("--flatten", is_flag=True, help="Put keys and certificates from files into the config.")
+@cli.option("--flatten", is_flag=True, help="Embed the keys and certificates that the config refers to.")
 @cli.option("--merge", is_flag=True, default=True, hidden=True)
 @output("yaml|kyaml|json|jsonpath=...")
 def view(context: Context, raw: bool, minify: bool, flatten: bool, merge: bool, output_format: str) -> None:
@@ -68,10 +68,13 @@ def view(context: Context, raw: bool, minify: bool, flatten: bool, merge: bool, 
 
 def minified(config: dict[str, Any], name: str) -> dict[str, Any]:
     """The config with only what the context ``name`` needs. Raises CtlError. Pure."""
-    if (chosen := entries(config, "contexts").get(name)) is None:
+    if (current := entries(config, "contexts").get(name)) is None:
         raise CtlError("current-context must exist in order to minify")
-    wanted = {"contexts": name, "clusters": chosen.get("cluster"), "users": chosen.get("user")}
-    parts = {key: [each for each in config.get(key) or () if each["name"] == one] for key, one in wanted.items()}
+    names = {"contexts": name, "clusters": current.get("cluster"), "users": current.get("user")}
+    parts = {
+        key: [entry for entry in config.get(key) or () if entry["name"] == entry_name]
+        for key, entry_name in names.items()
+    }
     return {**config, **parts, "current-context": name}
 
 
@@ -81,10 +84,10 @@ def flattened(config: Any, directory: Path) -> Any:
         return [flattened(item, directory) for item in config]
     if not isinstance(config, dict):
         return config
-    return dict(_embedded(key, flattened(value, directory), directory) for key, value in config.items())
+    return dict(_embed_file(key, flattened(value, directory), directory) for key, value in config.items())
 
 
-def _embedded(key: str, value: Any, directory: Path) -> tuple[str, Any]:
+def _embed_file(key: str, value: Any, directory: Path) -> tuple[str, Any]:
     if f"{key}-data" not in HIDDEN or not value:
         return key, value
     return f"{key}-data", b64encode((directory / value).read_bytes()).decode()
@@ -102,7 +105,7 @@ def without_secrets(config: Any) -> Any:
 
 @cli.command()
 def current_context(context: Context) -> None:
-    """Print the name of the context that is used."""
+    """Print the name of the current context."""
     if not (name := config_source(context).config.get("current-context")):
         raise CtlError("current-context is not set")
     cli.echo(name)
@@ -110,17 +113,17 @@ def current_context(context: Context) -> None:
 
 @cli.command()
 @cli.argument("name", default="")
-@cli.option("-o", "--output", "output_format", type=cli.choice("name"), help="Only the names.")
+@cli.option("-o", "--output", "output_format", type=cli.choice("name"), help="Print only the names.")
 @cli.option("--no-headers", is_flag=True, help="Do not print column headers.")
 def get_contexts(context: Context, name: str, output_format: str | None, no_headers: bool) -> None:
-    """List the contexts, or one."""
+    """List all contexts, or the named one."""
     config = config_source(context).config
-    chosen = {name: _require(config, name)} if name else dict(sorted(entries(config, "contexts").items()))
+    selected = {name: _require(config, name)} if name else dict(sorted(entries(config, "contexts").items()))
     if output_format:
-        return cli.echo("\n".join(chosen))
+        return cli.echo("\n".join(selected))
     rows = [
-        ("*" if key == config.get("current-context") else "", key, *(each.get(field, "") for field in FIELDS))
-        for key, each in chosen.items()
+        ("*" if key == config.get("current-context") else "", key, *(entry.get(field, "") for field in FIELDS))
+        for key, entry in selected.items()
     ]
     columns = ("CURRENT", "NAME", "CLUSTER", "AUTHINFO", "NAMESPACE")
     cli.echo(render(() if no_headers else columns, rows), nl=False)
@@ -129,7 +132,7 @@ def get_contexts(context: Context, name: str, output_format: str | None, no_head
 @cli.command()
 @cli.argument("name")
 def use_context(context: Context, name: str) -> None:
-    """Use another context from now on."""
+    """Set the current context."""
 
     def change(config: dict[str, Any]) -> None:
         _require(config, name)
@@ -146,9 +149,9 @@ def use_context(context: Context, name: str) -> None:
 @cli.option("--user", default="", metavar="NAME", help="User of the context.")
 @cli.option("-n", "--namespace", default="", metavar="NAME", help="Default namespace of the context.")
 def set_context(context: Context, name: str, current: bool, **fields: str) -> None:
-    """Change a context or make one: 'ctl config set-context --current --namespace=team'."""
+    """Create or modify a context: 'ctl config set-context --current --namespace=team'."""
     if bool(name) == current:
-        raise CtlError("name a context, or say --current")
+        raise CtlError("specify either a context name or --current")
     word = "modified"
 
     def change(config: dict[str, Any]) -> None:
@@ -180,10 +183,10 @@ def delete_context(context: Context, name: str) -> None:
 @cli.argument("name")
 @cli.option("--group", default="", metavar="NAME", help="Group of the user.")
 def add_user(context: Context, name: str, group: str) -> None:
-    """Give a new user a certificate, and a context of the same name: 'ctl config add-user ann --group=staff'.
+    """Create a certificate and a context for a new user: 'ctl config add-user ann --group=staff'.
 
-    The user may do what roles allow: 'ctl create rolebinding ann --clusterrole=view --user=ann'. kubectl gets the
-    context, too: in the cluster's file kubeconfig, and in the files to which 'ctl up' has added the cluster.
+    Grant permissions with roles: 'ctl create rolebinding ann --clusterrole=view --user=ann'. The context is also added
+    for kubectl: to the cluster's kubeconfig file, and to the files to which 'ctl up' has added the cluster.
     """
     from ctl.connecting.kubeconfig import change_merged, put
     from ctl.local import kubectl
@@ -203,12 +206,12 @@ def add_user(context: Context, name: str, group: str) -> None:
     if layout.kubeconfig.exists():
         change_merged([layout.kubeconfig], change)
         cli.echo(f"kubectl --kubeconfig={layout.kubeconfig} --context={name} get pods")
-    for trouble in kubectl.add_user(layout, name, tls):
-        cli.echo(f"warning: {trouble}", err=True)
+    for warning in kubectl.add_user(layout, name, tls):
+        cli.echo(f"warning: {warning}", err=True)
 
 
 config = cli.Group(
-    "Choose the cluster, user and namespace that commands mean.",
+    "Select the cluster, user and namespace that commands use.",
     {
         "view": view,
         "current-context": current_context,

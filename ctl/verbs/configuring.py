@@ -13,9 +13,9 @@ from ctl.parsing import cli
 from ctl.verbs.config import change_config, config_source
 
 STABLE = "client.authentication.k8s.io/v1"
-"""The version of credentials that programs print now. Its entries must say whether the program may ask the user."""
+"""The current API version of exec credentials. Its entries must set interactiveMode."""
 BOOLEANS = ("insecure-skip-tls-verify", "disable-compression")
-"""Fields that are no text."""
+"""The boolean fields."""
 
 
 def _names(context: Context, section: str) -> None:
@@ -63,7 +63,7 @@ def delete_user(context: Context, name: str) -> None:
 @cli.argument("old")
 @cli.argument("new")
 def rename_context(context: Context, old: str, new: str) -> None:
-    """Give a context another name."""
+    """Rename a context."""
     source = config_source(context)
     present = entries(source.config, "contexts")
     if old not in present:
@@ -84,12 +84,12 @@ def rename_context(context: Context, old: str, new: str) -> None:
 # --- single fields ---------------------------------------------------------------------------------------------------
 
 
-def _place(config: dict[str, Any], text: str) -> tuple[str, str, str]:
+def _parse_property(config: dict[str, Any], text: str) -> tuple[str, str, str]:
     """Section, entry and field of ``users.ann.token``. The name of an entry that exists may have dots. Raises
     CtlError."""
     section, _, rest = text.partition(".")
     if section not in ("clusters", "users", "contexts") or not rest:
-        raise CtlError(f'"{text}" is no property: write current-context, or SECTION.NAME.FIELD as in users.ann.token')
+        raise CtlError(f'"{text}" is not a property: use current-context, or SECTION.NAME.FIELD as in users.ann.token')
     known = [name for name in entries(config, section) if rest == name or rest.startswith(f"{name}.")]
     name = max(known, key=len, default=rest.partition(".")[0])
     return section, name, rest[len(name) + 1 :]
@@ -98,7 +98,7 @@ def _place(config: dict[str, Any], text: str) -> tuple[str, str, str]:
 @cli.command("set")
 @cli.argument("path", metavar="PROPERTY")
 @cli.argument("value")
-@cli.option("--set-raw-bytes", "is_raw", is_flag=True, help="The value of a field of data is not base64 yet.")
+@cli.option("--set-raw-bytes", "is_raw", is_flag=True, help="Base64-encode the value of a -data field.")
 def set_(context: Context, path: str, value: str, is_raw: bool) -> None:
     """Set a field: 'ctl config set contexts.dev.namespace team'."""
 
@@ -106,22 +106,22 @@ def set_(context: Context, path: str, value: str, is_raw: bool) -> None:
         if path == "current-context":
             config[path] = value
             return
-        section, name, field = _place(config, path)
+        section, name, field = _parse_property(config, path)
         if not field:
-            raise CtlError(f'"{path}" has fields: name one of them')
-        said = dict(entries(config, section).get(name, {}))
-        said[field] = _converted(field, value, is_raw)
-        put(config, section, name, said)
+            raise CtlError(f'"{path}" has fields: specify one of them')
+        entry = dict(entries(config, section).get(name, {}))
+        entry[field] = _convert_value(field, value, is_raw)
+        put(config, section, name, entry)
 
     change_config(context, change)
     cli.echo(f'Property "{path}" set.')
 
 
-def _converted(field: str, text: str, is_raw: bool) -> Any:
+def _convert_value(field: str, text: str, is_raw: bool) -> Any:
     """The value of a field. Raises CtlError."""
     if field in BOOLEANS:
         if text not in ("true", "false"):
-            raise CtlError(f"{field} is true or false, not {text!r}")
+            raise CtlError(f"{field} must be true or false, not {text!r}")
         return text == "true"
     if not field.endswith("-data"):
         return text
@@ -143,10 +143,10 @@ def unset(context: Context, path: str) -> None:
         if path == "current-context":
             config[path] = ""
             return
-        section, name, field = _place(config, path)
-        said = entries(config, section).get(name)
-        if said is not None:
-            put(config, section, name, {key: each for key, each in said.items() if key != field} if field else None)
+        section, name, field = _parse_property(config, path)
+        entry = entries(config, section).get(name)
+        if entry is not None:
+            put(config, section, name, {key: value for key, value in entry.items() if key != field} if field else None)
 
     change_config(context, change)
     cli.echo(f'Property "{path}" unset.')
@@ -164,17 +164,17 @@ def _file(field: str, path: str, embeds: bool) -> Iterator[tuple[str, Any]]:
     yield f"{field}-data", b64encode(file.read_bytes()).decode() if embeds else None
 
 
-def _put(context: Context, section: str, name: str, given: dict[str, Any]) -> None:
+def _put(context: Context, section: str, name: str, fields: dict[str, Any]) -> None:
     """Set fields of an entry, and remove those that are None."""
 
     def change(config: dict[str, Any]) -> None:
-        said = {**entries(config, section).get(name, {}), **given}
-        put(config, section, name, {key: value for key, value in said.items() if value is not None})
+        entry = {**entries(config, section).get(name, {}), **fields}
+        put(config, section, name, {key: value for key, value in entry.items() if value is not None})
 
     change_config(context, change)
 
 
-EMBED = cli.option("--embed-certs", "embeds", is_flag=True, help="Put the content of the files into the config.")
+EMBED = cli.option("--embed-certs", "embeds", is_flag=True, help="Embed the content of the files in the config.")
 
 
 @cli.command()
@@ -184,7 +184,7 @@ EMBED = cli.option("--embed-certs", "embeds", is_flag=True, help="Put the conten
 @EMBED
 @cli.option("--insecure-skip-tls-verify", "insecure", type=bool, flag_value="true", help="Trust any server.")
 @cli.option("--tls-server-name", "server_name", default="", metavar="NAME", help="Name in the server's certificate.")
-@cli.option("--proxy-url", "proxy", default="", metavar="URL", help="Proxy on the way to the cluster.")
+@cli.option("--proxy-url", "proxy", default="", metavar="URL", help="Proxy for requests to the cluster.")
 def set_cluster(
     context: Context,
     name: str,
@@ -195,13 +195,13 @@ def set_cluster(
     server_name: str,
     proxy: str,
 ) -> None:
-    """Add a cluster, or change it: 'ctl config set-cluster dev --server=https://10.0.0.1:6443'."""
+    """Add or modify a cluster: 'ctl config set-cluster dev --server=https://10.0.0.1:6443'."""
     texts = {"server": server, "tls-server-name": server_name, "proxy-url": proxy}
-    given: dict[str, Any] = {key: value for key, value in texts.items() if value}
-    given |= _file("certificate-authority", ca, embeds)
+    fields: dict[str, Any] = {key: value for key, value in texts.items() if value}
+    fields |= _file("certificate-authority", ca, embeds)
     if insecure is not None:
-        given["insecure-skip-tls-verify"] = insecure or None
-    _put(context, "clusters", name, given)
+        fields["insecure-skip-tls-verify"] = insecure or None
+    _put(context, "clusters", name, fields)
     cli.echo(f'Cluster "{name}" set.')
 
 
@@ -211,12 +211,12 @@ def set_cluster(
 @cli.option("--client-key", "key", default="", metavar="FILE", help="The key of the certificate.")
 @EMBED
 @cli.option("--token", default="", metavar="TOKEN", help="The user's bearer token.")
-@cli.option("--username", default="", metavar="NAME", help="Name for a login with a password.")
-@cli.option("--password", default="", metavar="TEXT", help="Password of that login.")
-@cli.option("--exec-command", "program", default="", metavar="PROGRAM", help="Program that prints credentials.")
-@cli.option("--exec-api-version", "version", default="", metavar="VERSION", help="Version of what it prints.")
-@cli.option("--exec-arg", "arguments", multiple=True, metavar="TEXT", help="Argument of the program; repeatable.")
-@cli.option("--exec-env", "variables", multiple=True, metavar="KEY=VALUE", help="Variable of it; repeatable.")
+@cli.option("--username", default="", metavar="NAME", help="User name for basic authentication.")
+@cli.option("--password", default="", metavar="TEXT", help="Password for basic authentication.")
+@cli.option("--exec-command", "program", default="", metavar="PROGRAM", help="Command of the credential plugin.")
+@cli.option("--exec-api-version", "version", default="", metavar="VERSION", help="API version of the plugin.")
+@cli.option("--exec-arg", "arguments", multiple=True, metavar="TEXT", help="Argument for the plugin; repeatable.")
+@cli.option("--exec-env", "variables", multiple=True, metavar="KEY=VALUE", help="Variable for the plugin; repeatable.")
 def set_credentials(
     context: Context,
     name: str,
@@ -231,28 +231,28 @@ def set_credentials(
     arguments: tuple[str, ...],
     variables: tuple[str, ...],
 ) -> None:
-    """Add a user, or change it: 'ctl config set-credentials ann --token=...'."""
+    """Add or modify a user: 'ctl config set-credentials ann --token=...'."""
     from ctl.objects.generators import parse_pairs
 
     if token and (username or password):
         raise CtlError("you cannot specify more than one authentication method at the same time: --token, --username")
-    given: dict[str, Any] = {
+    fields: dict[str, Any] = {
         **dict(_file("client-certificate", cert, embeds)),
         **dict(_file("client-key", key, embeds)),
     }
     if token:
-        given |= {"token": token, "username": None, "password": None}
+        fields |= {"token": token, "username": None, "password": None}
     if username or password:
-        given |= {"token": None, **{k: v for k, v in (("username", username), ("password", password)) if v}}
+        fields |= {"token": None, **{k: v for k, v in (("username", username), ("password", password)) if v}}
     if program:
         pairs = parse_pairs(variables, "--exec-env").items()
-        given["exec"] = {
+        fields["exec"] = {
             "apiVersion": version or STABLE,
             "args": [*arguments] or None,
             "command": program,
-            "env": [{"name": each, "value": value} for each, value in pairs] or None,
+            "env": [{"name": variable, "value": value} for variable, value in pairs] or None,
             **({"interactiveMode": "IfAvailable"} if version in ("", STABLE) else {}),
             "provideClusterInfo": False,
         }
-    _put(context, "users", name, given)
+    _put(context, "users", name, fields)
     cli.echo(f'User "{name}" set.')

@@ -28,7 +28,7 @@ async def set_unschedulable(client: Client, nodes: Sequence[str], unschedulable:
 async def chosen(client: Client, nodes: Sequence[str], selector: str) -> list[str]:
     """The names of the nodes that the user names or selects. Raises CtlError if both or neither are given."""
     if bool(nodes) == bool(selector):
-        raise CtlError("name the nodes, or say --selector=LABELS")
+        raise CtlError("specify either node names or --selector=LABELS")
     if selector:
         return [node.metadata.name for node in (await client.list(core.Node, label_selector=selector)).items]
     return [name.removeprefix("node/") for name in nodes]
@@ -42,7 +42,7 @@ SELECTOR = cli.option("-l", "--selector", default="", metavar="LABELS", help="La
 @SELECTOR
 @dry_run
 async def cordon(context: Context, client: Client, nodes: Sequence[str], selector: str, dry_run: str) -> None:
-    """Mark nodes as unschedulable: no new pods; those there stay."""
+    """Mark nodes as unschedulable. Pods that are already on them keep running."""
     await set_unschedulable(client, await chosen(client, nodes, selector), True, dry_run)
 
 

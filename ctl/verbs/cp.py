@@ -20,7 +20,7 @@ from knarr.linux.archives import BadArchive, unpack
 from protos.k8s import core_v1_pb2 as core
 
 NOT_FOUND = (126, 127)
-"""Exit codes of a command that the container does not have."""
+"""The exit codes for a command that is not found in the container."""
 
 
 class Place(NamedTuple):
@@ -53,27 +53,27 @@ def parse_place(text: str) -> Place:
     metavar="NAME",
     help="Container name; default the pod's default or first container.",
 )
-@cli.option("--no-preserve", "forgets", is_flag=True, help="Do not keep owners and modes in the container.")
-@cli.option("--retries", type=int, default=0, metavar="N", help="How often to begin a broken download again.")
+@cli.option("--no-preserve", "forgets", is_flag=True, help="Do not preserve ownership and modes in the container.")
+@cli.option("--retries", type=int, default=0, metavar="N", help="Number of times to retry a failed download.")
 async def cp(
     context: Context, client: Client, source: str, target: str, name: str, forgets: bool, retries: int
 ) -> None:
     """Copy files and directories: 'ctl cp app.conf web:/etc/', 'ctl cp team/web:/var/log logs'."""
-    places = parse_place(source), parse_place(target)
-    if bool(places[0].pod) == bool(places[1].pod):
+    specs = parse_place(source), parse_place(target)
+    if bool(specs[0].pod) == bool(specs[1].pod):
         raise CtlError("one of source and target must be a remote file specification: POD:PATH")
-    there = next(place for place in places if place.pod)
-    pod = await pod_named(client, there.pod, there.namespace or context.current_namespace())
+    remote = next(spec for spec in specs if spec.pod)
+    pod = await pod_named(client, remote.pod, remote.namespace or context.current_namespace())
     files = _Container(client, pod, container_of(pod, name))
-    if there is places[0]:
-        for left in range(max(retries, 0), -1, -1):
+    if remote is specs[0]:
+        for retries_left in range(max(retries, 0), -1, -1):
             try:
-                return await _download(files, there.path, Path(target))
+                return await _download(files, remote.path, Path(target))
             except (errors.ApiError, CtlError):
-                if not left:
+                if not retries_left:
                     raise
     else:
-        await _upload(files, Path(source), there.path, ("--no-same-permissions", "--no-same-owner") if forgets else ())
+        await _upload(files, Path(source), remote.path, ("--no-same-permissions", "--no-same-owner") if forgets else ())
 
 
 class _Container(NamedTuple):
@@ -89,21 +89,21 @@ class _Container(NamedTuple):
 
     async def tar(self, *flags: str, source: BinaryIO | None = None, sink: BinaryIO | None = None) -> None:
         """Run tar. Raises CtlError with its error message."""
-        code, said = await self.run("tar", *flags, source=source, sink=sink)
+        code, stderr = await self.run("tar", *flags, source=source, sink=sink)
         if code in NOT_FOUND:
-            raise CtlError(f'container {self.name} has no "tar", which copying needs: {said.strip()}')
+            raise CtlError(f'container {self.name} has no "tar", which copying needs: {stderr.strip()}')
         if code:
-            raise CtlError(said.strip() or f"tar ended with exit code {code}")
+            raise CtlError(stderr.strip() or f"tar exited with code {code}")
 
 
 async def _download(files: _Container, path: str, target: Path) -> None:
     """Copy from the container. The files of a directory go into ``target``. A single file goes into ``target`` if that
     is a directory, else it gets that name."""
-    place = PurePosixPath(path)
+    remote = PurePosixPath(path)
     with tempfile.TemporaryFile() as archive, tempfile.TemporaryDirectory() as directory:
-        await files.tar("cf", "-", "-C", str(place.parent), place.name or ".", sink=archive)
+        await files.tar("cf", "-", "-C", str(remote.parent), remote.name or ".", sink=archive)
         _unpack(archive, directory)
-        downloaded = Path(directory, place.name)
+        downloaded = Path(directory, remote.name)
         try:
             if downloaded.is_dir() and not downloaded.is_symlink():
                 shutil.copytree(downloaded, target, symlinks=True, dirs_exist_ok=True)
@@ -129,9 +129,9 @@ async def _upload(files: _Container, source: Path, path: str, flags: Sequence[st
     if not source.exists():
         raise CtlError(f"{source} doesn't exist in local filesystem")
     is_directory = (await files.run("sh", "-c", 'test -d "$0"', path))[0] == 0
-    place = PurePosixPath(path) / source.resolve().name if is_directory else PurePosixPath(path)
+    remote = PurePosixPath(path) / source.resolve().name if is_directory else PurePosixPath(path)
     with tempfile.TemporaryFile() as archive:
         with tarfile.open(fileobj=archive, mode="w") as packed:
-            packed.add(source, place.name)
+            packed.add(source, remote.name)
         archive.seek(0)
-        await files.tar("xmf", "-", *flags, "-C", str(place.parent), source=archive)
+        await files.tar("xmf", "-", *flags, "-C", str(remote.parent), source=archive)

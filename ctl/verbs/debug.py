@@ -1,4 +1,4 @@
-"""``ctl debug``: starts a container with tools in a pod or on a node, to find out why something fails."""
+"""``ctl debug``: starts a debugging container in a pod or on a node."""
 
 import random
 from collections.abc import Sequence
@@ -52,8 +52,8 @@ async def debug(
     tty: bool,
     attach: bool | None,
 ) -> None:
-    """Add a container to a running pod: 'ctl debug POD -it --image=busybox'; with --copy-to to a copy of it; or run one
-    that sees all of a node: 'ctl debug node/NODE -it --image=busybox'."""
+    """Add a debugging container to a running pod: 'ctl debug POD -it --image=busybox'. With --copy-to, add it to a copy
+    of the pod. To debug a node: 'ctl debug node/NODE -it --image=busybox'."""
     kind, name = one_object([name], default="pods")
     if kind.native not in ("Pod", "Node"):
         raise CtlError(f'"{kind.api_version}, Kind={kind.kind}" not supported by debug')

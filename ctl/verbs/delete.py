@@ -40,7 +40,7 @@ async def delete(
     raw: str,
     **which: Any,
 ) -> None:
-    """Do what ``ctl.quick.delete`` leaves to this function."""
+    """The full path of ``ctl.quick.delete``."""
     if raw:
         from ctl.verbs.raw import send_raw
 
@@ -63,27 +63,27 @@ async def delete(
     if not targets:
         cli.echo("No resources found", err=True)
         return
-    if interactive and dry_run == "none" and not _agreed(targets):
+    if interactive and dry_run == "none" and not _confirm(targets):
         return
     if force:
         cli.echo(FORCE_WARNING, err=True)
     if dry_run == "client":
         for target in targets:
-            _say(target, force, dry_run, output_format)
+            _print_deleted(target, force, dry_run, output_format)
         return
-    planes = _control_planes(context, targets, force) if dry_run == "none" else []
+    control_planes = _control_planes(context, targets, force) if dry_run == "none" else []
     done, failed = await _delete(client, targets, grace, cascade, force, ignore_not_found, dry_run, output_format)
-    for name in planes:
+    for name in control_planes:
         from ctl.local.machines.controlplane import forget
 
         cli.echo(forget(context.layout, name), err=output_format == "name")
     if wait and not force and dry_run == "none":
         await _wait(client, done, timeout_s)
-    if failed and not planes:  # a plane's node may be gone already
+    if failed and not control_planes:  # a control plane's Node object may already be deleted
         raise Failure(1)
 
 
-def _agreed(targets: Sequence[Target]) -> bool:
+def _confirm(targets: Sequence[Target]) -> bool:
     """List the objects, and ask whether to delete them."""
     cli.echo(f"You are about to delete the following {len(targets)} resource(s):")
     for target in targets:
@@ -96,7 +96,7 @@ def _agreed(targets: Sequence[Target]) -> bool:
 
 
 def _control_planes(context: Context, targets: Sequence[Target], force: bool) -> list[str]:
-    """The nodes among ``targets`` that have a member of the store. Raises CtlError for one that runs."""
+    """The nodes among ``targets`` that have a member of the store. Raises CtlError for one that is running."""
     nodes = [target.name for target in targets if target.kind.plural == "nodes"]
     if not nodes or not context.is_own_cluster():
         return []
@@ -119,7 +119,7 @@ async def _delete(
     done, failed = [], False
     for target in targets:
         try:
-            answer = await client.delete(
+            response = await client.delete(
                 target.kind.message,
                 target.name,
                 namespace=target.namespace,
@@ -134,30 +134,30 @@ async def _delete(
                 failed = True
                 cli.echo(explain(err) or str(err), err=True)
             continue
-        done.append((target, answer))
-        _say(target, force, dry_run, output_format)
+        done.append((target, response))
+        _print_deleted(target, force, dry_run, output_format)
     return done, failed
 
 
-def _say(target: Target, force: bool, dry_run: str, output_format: str) -> None:
+def _print_deleted(target: Target, force: bool, dry_run: str, output_format: str) -> None:
     cli.echo(deleted(target.kind, target.name, force, output_format == "name", dry_run_note(dry_run)))
 
 
 async def _wait(client: Client, done: Sequence[tuple[Target, Any]], timeout_s: float) -> None:
     """Return when every object is gone, also if a new one has its name. Raises CtlError after ``timeout_s`` (0:
     never)."""
-    ends_at = time.monotonic() + timeout_s if timeout_s else math.inf
-    for target, answer in done:
+    deadline = time.monotonic() + timeout_s if timeout_s else math.inf
+    for target, response in done:
         try:
-            await wait_until_gone(client, target, answer.metadata.uid, ends_at)
+            await wait_until_gone(client, target, response.metadata.uid, deadline)
         except TimeoutError:
-            raise CtlError(f"timed out waiting for the deletion after {timeout_s:g} s; it goes on") from None
+            raise CtlError(f"timed out waiting for the deletion after {timeout_s:g} s; it continues") from None
 
 
-async def wait_until_gone(client: Client, target: Target, uid: str, ends_at: float = math.inf, node: str = "") -> None:
+async def wait_until_gone(client: Client, target: Target, uid: str, deadline: float = math.inf, node: str = "") -> None:
     """Return when the object with ``uid`` no longer exists. Raises TimeoutError at the monotonic time ``ends_at``.
 
-    ``node``: the node of a pod. A node's own certificate may watch only the pods that it selects so.
+    ``node``: the node of a pod. A node's certificate may only watch pods with this field selector.
     """
     fields = f"metadata.name={target.name}" + (f",spec.nodeName={node}" if node else "")
     while True:
@@ -167,7 +167,7 @@ async def wait_until_gone(client: Client, target: Target, uid: str, ends_at: flo
             return
         if not any(obj.metadata.uid == uid for obj in page.items):
             return
-        seconds_left = min(ends_at - time.monotonic(), WATCH_S)
+        seconds_left = min(deadline - time.monotonic(), WATCH_S)
         if seconds_left <= 0:
             raise TimeoutError
         watch = client.watch(

@@ -26,7 +26,7 @@ async def describe(
     field_selector: str,
     show_events: bool | None,
 ) -> None:
-    """Do what ``ctl.quick.describe`` leaves to this function."""
+    """The full path of ``ctl.quick.describe``."""
     namespace = "" if all_namespaces else context.current_namespace()
     targets: list[tuple[Kind, Any]] = []
     failed = False
@@ -50,17 +50,17 @@ async def _objects(
     client: Client, request: Request, namespace: str, selector: str, field_selector: str
 ) -> tuple[list[Any], list[errors.NotFound]]:
     """The objects of a request. Like kubectl, if no object has a name, take all whose names start with it."""
-    where = request.within(namespace)
+    scope = request.within(namespace)
     if not request.names:
-        return await list_all(client, request.kind, where, selector, field_selector), []
+        return await list_all(client, request.kind, scope, selector, field_selector), []
     if selector or field_selector:
         raise CtlError("name cannot be provided when a selector is specified")
     objects, missing = [], []
     for name in request.names:
         try:
-            objects.append(await client.get(request.kind.message, name, namespace=where))
+            objects.append(await client.get(request.kind.message, name, namespace=scope))
         except errors.NotFound as err:
-            alike = [o for o in await list_all(client, request.kind, where) if o.metadata.name.startswith(name)]
-            objects += alike
-            missing += [] if alike else [err]
+            prefixed = [o for o in await list_all(client, request.kind, scope) if o.metadata.name.startswith(name)]
+            objects += prefixed
+            missing += [] if prefixed else [err]
     return objects, missing

@@ -1,4 +1,4 @@
-"""``ctl diff``: shows what ``ctl apply`` would change, or what has changed between two moments."""
+"""``ctl diff``: shows what ``ctl apply`` would change, or what has changed between two points in time."""
 
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from difflib import unified_diff
@@ -26,11 +26,11 @@ FAILED = 2
 @cluster_command()
 @cli.argument("words", nargs=-1, metavar="[TYPE/NAME]")
 @filenames
-@cli.option("--from", "start", default="", metavar="TIME", help="Of an object: the moment to compare with, as for get.")
-@cli.option("--to", "end", default="", metavar="TIME", help="Of an object: the later moment; default now.")
-@cli.option("-l", "--selector", default="", metavar="LABELS", help="Only objects with these labels, such as app=web.")
-@cli.option("--server-side", is_flag=True, help="Compare with what server-side apply would make.")
-@cli.option("--force-conflicts", is_flag=True, help="With --server-side: take over fields that others own.")
+@cli.option("--from", "start", default="", metavar="TIME", help="With TYPE/NAME: the earlier time, as for 'get --at'.")
+@cli.option("--to", "end", default="", metavar="TIME", help="With TYPE/NAME: the later time; default now.")
+@cli.option("-l", "--selector", default="", metavar="LABELS", help="Label selector, such as app=web.")
+@cli.option("--server-side", is_flag=True, help="Compare with the result of server-side apply.")
+@cli.option("--force-conflicts", is_flag=True, help="With --server-side: take over fields that other managers own.")
 @cli.option("--show-managed-fields", is_flag=True, help="Include managedFields in the diff.")
 async def diff(
     context: Context,
@@ -48,12 +48,12 @@ async def diff(
     """Show what 'ctl apply' would change, or what has changed: 'ctl diff deployment/web --from 10m'.
 
     Without --from, an object is compared with its version before the last change.
-    Exit code: 0 for nothing, 1 for something, above for an error.
+    Exit code: 0 for no differences, 1 for differences, greater than 1 for an error.
     """
     if bool(words) == bool(files):
         raise CtlError("must specify -f, or TYPE/NAME to see what has changed")
     if files and (start or end):
-        raise CtlError("--from and --to compare an object with its past: name it as TYPE/NAME")
+        raise CtlError("--from and --to compare versions of an object: specify it as TYPE/NAME")
     if words:
         refuse_with("TYPE/NAME", {"--selector": selector, "--server-side": server_side})
     if force_conflicts and not server_side:
@@ -62,7 +62,7 @@ async def diff(
     namespace, explicit = context.current_namespace(), context.namespace is not None
     differs = False
 
-    async def applied(manifest: Manifest) -> Any:
+    async def dry_apply(manifest: Manifest) -> Any:
         if server_side:
             return (await apply_on_server(client, manifest, "server", force_conflicts, context.field_manager, ""))[0]
         return (await apply_one(client, manifest, "server"))[0]
@@ -70,10 +70,10 @@ async def diff(
     try:
         for manifest in read_manifests(files, recursive, selector=selector) if files else ():
             place(manifest.obj, namespace, explicit)
-            for line in await _difference(client, manifest, applied, show_managed_fields):
+            for line in await _difference(client, manifest, dry_apply, show_managed_fields):
                 differs = True
                 cli.echo(line)
-        for line in await _past(context, client, words, start, end, show_managed_fields) if words else ():
+        for line in await _diff_history(context, client, words, start, end, show_managed_fields) if words else ():
             differs = True
             cli.echo(line)
     except (errors.ApiError, CtlError) as err:
@@ -84,7 +84,7 @@ async def diff(
 
 
 async def _difference(
-    client: Client, manifest: Manifest, applied: Callable[[Manifest], Awaitable[Any]], with_managers: bool
+    client: Client, manifest: Manifest, dry_apply: Callable[[Manifest], Awaitable[Any]], with_managers: bool
 ) -> Iterator[str]:
     obj = manifest.obj
     kind, name = by_message(obj), obj.metadata.name
@@ -92,17 +92,17 @@ async def _difference(
         before = _data(await client.get(type(obj), name, namespace=obj.metadata.namespace), with_managers)
     except errors.NotFound:
         before = {}
-    after = _data(await applied(manifest), with_managers)
+    after = _data(await dry_apply(manifest), with_managers)
     if kind.native == "Secret":
         hide_values(before, after)
     title = ".".join(filter(None, (kind.api_version.replace("/", "."), kind.kind, obj.metadata.namespace, name)))
     return unified_diff(_lines(before), _lines(after), f"LIVE/{title}", f"MERGED/{title}", lineterm="")
 
 
-async def _past(
+async def _diff_history(
     context: Context, client: Client, words: Sequence[str], start: str, end: str, with_managers: bool
 ) -> Iterator[str]:
-    """The changes of an object between two moments."""
+    """The changes to an object between two points in time."""
     from datetime import datetime
 
     from ctl.parsing.moments import local, parse_moment
@@ -131,7 +131,7 @@ async def _past(
 
 
 def hide_values(before: dict[str, Any], after: dict[str, Any]) -> None:
-    """Replace the values of two states of a Secret by stars, and mark only those that differ, like kubectl."""
+    """Mask the values of two states of a Secret, and mark only those that differ, like kubectl."""
     old, new = before.get("data") or {}, after.get("data") or {}
     for key in old.keys() | new.keys():
         changes = key in old and key in new and old[key] != new[key]

@@ -29,7 +29,7 @@ ENDED = ("Succeeded", "Failed")
 
 @dataclass(frozen=True)
 class Rules:
-    """Which pods the user allows to remove."""
+    """Which pods the user allows to be removed."""
 
     force: bool = False
     ignore_daemonsets: bool = False
@@ -50,20 +50,20 @@ def plan(pods: Sequence[core.Pod], rules: Rules) -> Plan:
     evicted, warnings, refusals = [], defaultdict(list), defaultdict(list)
     for pod in pods:
         if is_mirror(pod):
-            continue  # its kubelet would bring it back
-        owner = next((each.kind for each in pod.metadata.ownerReferences if each.controller), "")
-        ended = pod.status.phase in ENDED
-        if owner == "DaemonSet" and not ended:
+            continue  # its kubelet would recreate it
+        owner = next((reference.kind for reference in pod.metadata.ownerReferences if reference.controller), "")
+        is_terminal = pod.status.phase in ENDED
+        if owner == "DaemonSet" and not is_terminal:
             if rules.ignore_daemonsets:
                 warnings["ignoring DaemonSet-managed Pods"].append(pod)
             else:
                 refusals["cannot delete DaemonSet-managed Pods (use --ignore-daemonsets to ignore)"].append(pod)
             continue
-        has_data = not ended and any(volume.volumeSource.HasField("emptyDir") for volume in pod.spec.volumes)
+        has_data = not is_terminal and any(volume.volumeSource.HasField("emptyDir") for volume in pod.spec.volumes)
         if has_data and not rules.delete_emptydir_data:
             refusals["cannot delete Pods with local storage (use --delete-emptydir-data to override)"].append(pod)
             continue
-        if not owner and not ended:
+        if not owner and not is_terminal:
             if not rules.force:
                 refusals["cannot delete Pods that declare no controller (use --force to override)"].append(pod)
                 continue
@@ -72,7 +72,7 @@ def plan(pods: Sequence[core.Pod], rules: Rules) -> Plan:
     return Plan(evicted, warnings, refusals)
 
 
-def _listed(reasons: Mapping[str, Sequence[core.Pod]]) -> list[str]:
+def _format_reasons(reasons: Mapping[str, Sequence[core.Pod]]) -> list[str]:
     """A line for each reason, with its pods."""
     return [
         f"{reason}: {', '.join(f'{pod.metadata.namespace}/{pod.metadata.name}' for pod in pods)}"
@@ -120,7 +120,7 @@ async def drain(
     patience_s: int,
     dry_run: str,
 ) -> None:
-    """Empty nodes for maintenance: no new pods, and those there go elsewhere. 'ctl uncordon' lets pods back."""
+    """Drain nodes for maintenance: cordon them and evict their pods. 'ctl uncordon' makes them schedulable again."""
     names = await chosen(client, nodes, selector)
     await set_unschedulable(client, names, True, dry_run)
     rules = Rules(force, ignore_daemonsets, delete_emptydir_data)
@@ -132,7 +132,7 @@ async def drain(
                 await _drain(client, name, pod_selector, rules, removal)
         except TimeoutError:
             failed.append(name)
-            cli.echo(f'error: unable to drain node "{name}": pods are still there after {timeout}', err=True)
+            cli.echo(f'error: unable to drain node "{name}": pods still remain after {timeout}', err=True)
         except CtlError as err:
             failed.append(name)
             cli.echo(f'error: unable to drain node "{name}": {err}', err=True)
@@ -143,7 +143,7 @@ async def drain(
 
 
 async def empty(client: Client, node: str) -> None:
-    """Keep new pods off a node and move all others away, whatever they lose. Waits until their budgets allow it."""
+    """Cordon a node and evict its pods, even if they lose data. Waits until their disruption budgets allow it."""
     await set_unschedulable(client, [node], True)
     rules = Rules(force=True, ignore_daemonsets=True, delete_emptydir_data=True)
     await _drain(client, node, "", rules, _Removal(client, None, disable_eviction=False))
@@ -154,8 +154,8 @@ async def _drain(client: Client, node: str, pod_selector: str, rules: Rules, rem
     pods = await list_all(client, by_message(core.Pod()), "", pod_selector, f"spec.nodeName={node}")
     planned = plan(pods, rules)
     if planned.refusals:
-        raise CtlError("\n  ".join(["", *_listed(planned.refusals)]))
-    for warning in _listed(planned.warnings):
+        raise CtlError("\n  ".join(["", *_format_reasons(planned.refusals)]))
+    for warning in _format_reasons(planned.warnings):
         cli.echo(f"Warning: {warning}", err=True)
     async with asyncio.TaskGroup() as tasks:
         for pod in planned.evicted:
@@ -178,18 +178,18 @@ class _Removal:
         namespace, name = pod.metadata.namespace, pod.metadata.name
         word = "deleting" if self.disable_eviction else "evicting"
         cli.echo(f"{word} pod {namespace}/{name}{dry_run_note(self.dry_run)}")
-        ends_at = pod.metadata.deletionTimestamp.seconds
-        if self.dry_run != "none" or (self.patience_s and ends_at and time.time() - ends_at > self.patience_s):
+        deleted_at = pod.metadata.deletionTimestamp.seconds
+        if self.dry_run != "none" or (self.patience_s and deleted_at and time.time() - deleted_at > self.patience_s):
             return
         try:
-            await self._ask(namespace, name)
+            await self._evict_or_delete(namespace, name)
         except errors.NotFound:
             return
         target = Target(by_message(pod), name, namespace)
         await wait_until_gone(self.client, target, pod.metadata.uid, node=pod.spec.nodeName)
         cli.echo(f"pod/{name} {'deleted' if self.disable_eviction else 'evicted'}")
 
-    async def _ask(self, namespace: str, name: str) -> None:
+    async def _evict_or_delete(self, namespace: str, name: str) -> None:
         if self.disable_eviction:
             grace_s = self.grace_period_s
             await self.client.delete(core.Pod, name, namespace=namespace, grace_period_seconds=grace_s)
@@ -198,8 +198,8 @@ class _Removal:
             try:
                 return await self.client.evict(namespace, name, self.grace_period_s)
             except errors.TooManyRequests as err:
-                why = explain(err) or str(err)
+                reason = explain(err) or str(err)
                 cli.echo(
-                    f'pod "{name}" in "{namespace}" stays for now (asked again in {RETRY_S:.0f} s): {why}', err=True
+                    f'cannot evict pod "{name}" in "{namespace}" (will retry after {RETRY_S:.0f}s): {reason}', err=True
                 )
                 await asyncio.sleep(RETRY_S)

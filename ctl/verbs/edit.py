@@ -33,9 +33,9 @@ HEADER = """# Please edit the object below. Lines beginning with a '#' will be i
 @cluster_command()
 @cli.argument("words", nargs=-1, metavar="TYPE NAME...")
 @filenames
-@cli.option("--subresource", type=cli.choice("status"), help="Edit this part of the object.")
+@cli.option("--subresource", type=cli.choice("status"), help="Edit this subresource.")
 async def edit(context: Context, client: Client, words: Sequence[str], subresource: str | None, **which: Any) -> None:
-    """Edit objects in $KUBE_EDITOR, $EDITOR or vi, one after the other."""
+    """Edit objects in $KUBE_EDITOR, $EDITOR or vi, one at a time."""
     for target in await find_targets(context, client, words, **which):
         await _edit(client, target.kind, target.name, target.namespace, subresource or "")
 
@@ -53,13 +53,13 @@ async def _edit(client: Client, kind: Kind, name: str, namespace: str, subresour
 
 def edited(before: dict[str, Any], message: type[Any]) -> dict[str, Any] | None:
     """Let the user edit ``before``. If the result is invalid, open the editor again, with the errors at the top."""
-    text, remarks = to_yaml(before), ""
+    text, error_header = to_yaml(before), ""
     while True:
-        saved = _open_editor(HEADER + remarks + text)
+        saved = _open_editor(HEADER + error_header + text)
         text = "".join(line for line in saved.splitlines(keepends=True) if not line.startswith("#"))
         if not text.strip():
             return None
-        if remarks and HEADER + remarks + text == saved and text == to_yaml(before):
+        if error_header and HEADER + error_header + text == saved and text == to_yaml(before):
             return before
         try:
             documents = yaml_documents(text)
@@ -67,11 +67,11 @@ def edited(before: dict[str, Any], message: type[Any]) -> dict[str, Any] | None:
             assert isinstance(documents[0], dict)
             return documents[0]
         except DecodeError as err:
-            again = "".join(f"# * {path}: {fault}\n" for path, fault in err.errors) + "#\n"
-            if again == remarks:  # saved without a change: the user gives up
+            new_header = "".join(f"# * {path}: {error}\n" for path, error in err.errors) + "#\n"
+            if new_header == error_header:  # saved without a change: the user gives up
                 with kept_on_failure(text):
                     raise CtlError(f"the edited object is not valid: {err}") from err
-            remarks = again
+            error_header = new_header
 
 
 @contextmanager
@@ -98,7 +98,7 @@ def _open_editor(text: str) -> str:
         except OSError as err:
             raise CtlError(f'unable to launch the editor "{editor}": {err.strerror} (set EDITOR)') from err
         if code:
-            raise CtlError(f'the editor "{editor}" ended with exit code {code}; nothing was changed')
+            raise CtlError(f'the editor "{editor}" exited with code {code}; nothing was changed')
         return read_text(path)
 
 

@@ -40,21 +40,23 @@ async def events(
     no_headers: bool,
     output_format: str,
 ) -> None:
-    """List events in the order they happened."""
+    """List events in chronological order."""
     namespace = "" if all_namespaces else context.current_namespace()
     selector = ""
     if about:
         kind, name = one_object([about])
         selector = selector_for(kind.kind, name)
-    wanted = {each.lower() for each in types.split(",") if each}
-    if not wanted <= {"normal", "warning"}:
+    selected_types = {name.lower() for name in types.split(",") if name}
+    if not selected_types <= {"normal", "warning"}:
         raise CtlError("valid --types are Normal or Warning")
     page = await client.list(core.Event, namespace or None, field_selector=selector)
-    matching = sorted((each for each in page.items if not wanted or each.type.lower() in wanted), key=happened)
+    matching = sorted(
+        (event for event in page.items if not selected_types or event.type.lower() in selected_types), key=happened
+    )
     form = parse_output(output_format) if output_format else None
     if not (matching or watch or form):
-        where = "" if all_namespaces else f" in {namespace} namespace."
-        cli.echo(f"No events found{where}", err=True)
+        scope = "" if all_namespaces else f" in {namespace} namespace."
+        cli.echo(f"No events found{scope}", err=True)
         return
 
     def show(items: Sequence[Any], is_first: bool = False) -> None:
@@ -66,7 +68,7 @@ async def events(
 
     show(matching, is_first=True)
     if watch:
-        await _follow(client, namespace, selector, wanted, page.resource_version, show)
+        await _follow(client, namespace, selector, selected_types, page.resource_version, show)
 
 
 async def _follow(

@@ -15,7 +15,7 @@ from ctl.parsing import cli
 @cli.option("-i", "--stdin", is_flag=True, help="Pass stdin to the command.")
 @cli.option("-t", "--tty", is_flag=True, help="Allocate a terminal for the command.")
 @cli.option("-c", "--container", default="", help="Container name; default the pod's default or first container.")
-@cli.option("-q", "--quiet", is_flag=True, help="Print only what the command prints.")
+@cli.option("-q", "--quiet", is_flag=True, help="Print only the command's output.")
 @cli.argument("pod_name", metavar="POD|TYPE/NAME")
 @cli.argument("words", nargs=-1, metavar="-- COMMAND [ARG...]")
 async def exec_(

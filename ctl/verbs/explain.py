@@ -20,7 +20,7 @@ Named = Mapping[str, Schema]
 
 @cli.command()
 @cli.argument("path", metavar="TYPE[.FIELD...]")
-@cli.option("--recursive", is_flag=True, help="Show the fields of fields, too, without descriptions.")
+@cli.option("--recursive", is_flag=True, help="Also show nested fields, without descriptions.")
 @cli.option("--api-version", "version", default="", metavar="GROUP/VERSION", help="Version of the kind to explain.")
 @cli.option("-o", "--output", type=cli.choice("plaintext", "plaintext-openapiv2"), hidden=True)
 def explain(context: Context, path: str, recursive: bool, version: str, output: str | None) -> None:
@@ -31,25 +31,25 @@ def explain(context: Context, path: str, recursive: bool, version: str, output: 
         kind = kind_named(word)
         if version:
             kind = by_message(message_type(version, kind.kind))
-    named = schemas_of([kind])
-    schema = named[name_of(kind)]
+    definitions = schemas_of([kind])
+    schema = definitions[name_of(kind)]
     for at, step in enumerate(steps):
-        properties = _inner(schema, named).get("properties", {})
+        properties = _inner(schema, definitions).get("properties", {})
         if step not in properties:
-            known, where = ", ".join(sorted(properties)) or "no fields", ".".join([word, *steps[:at]])
-            raise CtlError(f'field "{step}" does not exist in {where}; it has: {known}')
+            known, parent = ", ".join(sorted(properties)) or "no fields", ".".join([word, *steps[:at]])
+            raise CtlError(f'field "{step}" does not exist in {parent}; it has: {known}')
         schema = properties[step]
     if kind.group:
         cli.echo(f"GROUP:      {kind.group}")
     cli.echo(f"KIND:       {kind.kind}\nVERSION:    {kind.version}\n")
     if steps:
-        cli.echo(f"FIELD: {steps[-1]} <{_type(schema, named)}>\n")
+        cli.echo(f"FIELD: {steps[-1]} <{_type(schema, definitions)}>\n")
     if allowed := schema.get("enum"):
         cli.echo("\n".join(["ENUM:", *(f"    {value}" for value in allowed), ""]))
-    inner = _inner(schema, named)
-    if lines := _wrapped(schema) + (_wrapped(inner) if inner is not schema else []):
+    inner = _inner(schema, definitions)
+    if lines := _wrap_description(schema) + (_wrap_description(inner) if inner is not schema else []):
         cli.echo("\n".join(["DESCRIPTION:", *lines, ""]))
-    if lines := list(_schema_lines(inner, recursive, 1, named)):
+    if lines := list(_schema_lines(inner, recursive, 1, definitions)):
         cli.echo("\n".join(["FIELDS:", *lines]))
 
 
@@ -59,27 +59,27 @@ def _reference(schema: Schema) -> str:
     return reference.rpartition("/")[2]
 
 
-def _inner(schema: Schema, named: Named) -> Schema:
+def _inner(schema: Schema, definitions: Named) -> Schema:
     """The schema that has the fields: that of a list's items, of a map's values, or the one that is referred to."""
     others = schema.get("additionalProperties")
-    below = schema.get("items") or (others if isinstance(others, dict) else named.get(_reference(schema)))
-    return _inner(below, named) if below else schema
+    nested = schema.get("items") or (others if isinstance(others, dict) else definitions.get(_reference(schema)))
+    return _inner(nested, definitions) if nested else schema
 
 
-def _type(schema: Schema, named: Named) -> str:
+def _type(schema: Schema, definitions: Named) -> str:
     others = schema.get("additionalProperties")
     if isinstance(others, dict):
-        return f"map[string]{_type(others, named)}"
+        return f"map[string]{_type(others, definitions)}"
     if "items" in schema:
-        return f"[]{_type(schema['items'], named)}"
+        return f"[]{_type(schema['items'], definitions)}"
     if schema.get("x-kubernetes-int-or-string"):
         return "IntOrString"
     name = _reference(schema)
-    type_: str = named.get(name, schema).get("type", "object")
+    type_: str = definitions.get(name, schema).get("type", "object")
     return type_ if type_ != "object" else name.rpartition(".")[2] or "Object"
 
 
-def _wrapped(schema: Schema) -> list[str]:
+def _wrap_description(schema: Schema) -> list[str]:
     """The description in indented lines."""
     lines = schema.get("description", "").splitlines()
     wrapper = textwrap.TextWrapper(WIDTH, break_long_words=False, break_on_hyphens=False)
@@ -87,14 +87,14 @@ def _wrapped(schema: Schema) -> list[str]:
 
 
 def _schema_lines(
-    schema: Schema, recursive: bool, depth: int, named: Named | None = None, above: Sequence[Schema] = ()
+    schema: Schema, recursive: bool, depth: int, definitions: Named | None = None, ancestors: Sequence[Schema] = ()
 ) -> Iterator[str]:
     """The lines for the fields of a schema. A schema that contains itself is not shown again below itself."""
-    named, above = named or {}, (*above, schema)
+    definitions, ancestors = definitions or {}, (*ancestors, schema)
     for name, field in sorted(schema.get("properties", {}).items()):
-        needed = " -required-" if name in schema.get("required", ()) else ""
-        yield f"{'  ' * depth}{name}\t<{_type(field, named)}>{needed}"
+        marker = " -required-" if name in schema.get("required", ()) else ""
+        yield f"{'  ' * depth}{name}\t<{_type(field, definitions)}>{marker}"
         if not recursive:
-            yield from _wrapped(field)
-        elif (inner := _inner(field, named)) not in above:
-            yield from _schema_lines(inner, recursive, depth + 1, named, above)
+            yield from _wrap_description(field)
+        elif (inner := _inner(field, definitions)) not in ancestors:
+            yield from _schema_lines(inner, recursive, depth + 1, definitions, ancestors)

@@ -33,9 +33,9 @@ from ctl.verbs.run import overriding, patched
 )
 @cli.option("-l", "--labels", multiple=True, metavar="KEY=VALUE", help="Labels of the service; default the object's.")
 @cli.option("--cluster-ip", default="", metavar="IP", help="Cluster IP; None for a headless service.")
-@cli.option("--external-ip", default="", metavar="IP", help="Further address of the service, which leads to a node.")
+@cli.option("--external-ip", default="", metavar="IP", help="Additional service address that is routed to a node.")
 @cli.option("--load-balancer-ip", default="", metavar="IP", help="Address of the load balancer.")
-@cli.option("--session-affinity", type=cli.choice("None", "ClientIP"), help="Whether a client stays with its pod.")
+@cli.option("--session-affinity", type=cli.choice("None", "ClientIP"), help="ClientIP sends a client to the same pod.")
 @overriding
 @filenames
 @saving
@@ -64,12 +64,12 @@ async def expose(
     recursive: bool,
     saves: bool,
 ) -> None:
-    """Make a service: 'ctl expose rc kubia --type=LoadBalancer --name=kubia-http'."""
+    """Expose an object as a new service: 'ctl expose rc kubia --type=LoadBalancer --name=kubia-http'."""
     namespace = context.current_namespace()
     if files:
         obj, *others = read_objects(files, recursive)
         if others or words:
-            raise CtlError("name exactly one object, as TYPE NAME, TYPE/NAME or a file with one object")
+            raise CtlError("specify exactly one object, as TYPE NAME, TYPE/NAME or a file with one object")
         namespace = place(obj, namespace, context.namespace is not None).metadata.namespace or namespace
         object_name = obj.metadata.name
     else:
@@ -85,8 +85,8 @@ async def expose(
         parse_pairs([selector], "--selector") if selector else None,
         parse_pairs(labels, "--labels") or None,
     )
-    given = {"clusterIP": cluster_ip, "loadBalancerIP": load_balancer_ip, "sessionAffinity": session_affinity}
-    for field, value in given.items():
+    fields = {"clusterIP": cluster_ip, "loadBalancerIP": load_balancer_ip, "sessionAffinity": session_affinity}
+    for field, value in fields.items():
         if value:
             setattr(new_service.spec, field, value)
     if external_ip:

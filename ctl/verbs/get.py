@@ -1,4 +1,4 @@
-"""``ctl get``: prints objects as tables, documents or chosen fields, once or continuously."""
+"""``ctl get``: prints objects as tables, documents or selected fields, once or continuously."""
 
 import sys
 import time
@@ -67,7 +67,7 @@ async def get(
     subresource: str | None,
     with_events: bool,
 ) -> None:
-    """Print what ``ctl.quick.get`` leaves to this command."""
+    """The full path of ``ctl.quick.get``."""
     selection = {"--selector": selector, "--field-selector": field_selector, "--all-namespaces": all_namespaces}
     columns = {"--show-labels": show_labels, "--label-columns": label_columns, "--show-kind": show_kind}
     changes = {"--watch": watch, "--watch-only": watch_only, "--output-watch-events": with_events}
@@ -81,7 +81,7 @@ async def get(
     if subresource and not all(request.names for request in requests):
         raise CtlError("subresource cannot be used when bulk resources are specified")
     if with_events and (output_format.partition("=")[0] in ("", "wide", "name") or not (watch or watch_only)):
-        raise CtlError("--output-watch-events needs --watch and a document: -o json, yaml, jsonpath or the like")
+        raise CtlError("--output-watch-events needs --watch and a format such as -o json, yaml or jsonpath")
     options = Options(
         namespace="" if all_namespaces else context.current_namespace(),
         all_namespaces=all_namespaces,
@@ -106,8 +106,8 @@ async def get(
         warn_ignored("with --watch", once if watch or watch_only else {})
     if moment:
         if watch or watch_only:
-            raise CtlError("--at shows one moment, and --watch what comes: use one of them")
-        options = await _in_the_past(client, moment, options)
+            raise CtlError("--at and --watch are mutually exclusive")
+        options = await _resolve_past_time(client, moment, options)
     if subresource == "scale":
         await _get_scales(client, requests, options)
     elif watch or watch_only:
@@ -116,20 +116,20 @@ async def get(
         await _get(client, requests, options, sort_by)
 
 
-async def _in_the_past(client: Client, text: str, options: Options) -> Options:
-    """The options to show the objects as they were, and a line that says when that was."""
+async def _resolve_past_time(client: Client, text: str, options: Options) -> Options:
+    """Return the options for showing the objects at a past time, and print that time."""
     from datetime import datetime
 
     from ctl.parsing.moments import age, local, parse_moment
 
     now = datetime.now().astimezone()
-    wanted = parse_moment(text, now)
+    request = parse_moment(text, now)
     try:
-        moment = await client.moment(wanted)
-    except errors.NotImplementedYet:  # any Kubernetes cluster knows the versions of the last minutes
-        if not wanted.resource_version:
+        moment = await client.moment(request)
+    except errors.NotImplementedYet:  # any Kubernetes cluster keeps the resource versions of the last few minutes
+        if not request.resource_version:
             raise
-        return replace(options, version=wanted.resource_version)
+        return replace(options, version=request.resource_version)
     if options.output.is_table:
         cli.echo(
             f"as of {local(moment.time, now)} ({age(moment.time, now)} ago), version {moment.resource_version}",
@@ -169,7 +169,7 @@ async def _get(client: Client, requests: Sequence[Request], options: Options, so
 
 
 async def _get_scales(client: Client, requests: Sequence[Request], options: Options) -> None:
-    """Print the wanted and the present number of replicas of workloads."""
+    """Print the desired and the current number of replicas of workloads."""
     scales = [
         await client.get_scale(request.kind.message, name, request.within(options.namespace))
         for request in requests
@@ -177,7 +177,7 @@ async def _get_scales(client: Client, requests: Sequence[Request], options: Opti
     ]
     if not options.output.is_table:
         return cli.echo(format_objects(options.output, scales, as_list=len(scales) > 1), nl=False, raw=True)
-    rows = [(each.metadata.name, str(each.spec.replicas), str(each.status.replicas)) for each in scales]
+    rows = [(scale.metadata.name, str(scale.spec.replicas), str(scale.status.replicas)) for scale in scales]
     cli.echo(render(("NAME", "DESIRED", "AVAILABLE") if options.headers else (), rows), nl=False)
 
 
@@ -264,7 +264,7 @@ class Table:
         return not self._lines.widths
 
 
-# --- as they change ------------------------------------------------------------------------------------------------
+# --- watch ---------------------------------------------------------------------------------------------------------
 
 
 async def _watch(client: Client, requests: Sequence[Request], options: Options, only_changes: bool) -> None:

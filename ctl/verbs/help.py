@@ -18,7 +18,7 @@ def help_(context: Context, words: Sequence[str]) -> None:
 
 @cli.command()
 def options(context: Context) -> None:
-    """Show the options that every command takes."""
+    """Show the options that all commands accept."""
     from ctl.main import ROOT
     from ctl.parsing.helptext import global_options
 

@@ -1,4 +1,4 @@
-"""``ctl history``: the versions of an object, or the last changes in the cluster: who did what, and when."""
+"""``ctl history``: lists the versions of an object, or recent changes in the cluster, with their author and time."""
 
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
@@ -21,12 +21,12 @@ if TYPE_CHECKING:
     from protos.k8s import core_v1_pb2 as core
 
 LAB = "lab"
-"""The author that cuts, kills and pauses machines (``ctl.lab.announcing``)."""
+"""The author of partitions, kills and pauses of lab machines (``ctl.lab.announcing``)."""
 COMPONENTS = "system:"
 BOOKKEEPING = ("status", "metadata.annotations.deployment.kubernetes.io/", "and ")
-"""The beginnings of changes that nobody has decided. The last is that of "and 3 more"."""
+"""The prefixes of changes that no user requested. The last matches "and 3 more"."""
 SEARCHED = 500
-"""How many versions of an object are searched for those that are no status updates."""
+"""How many versions of an object are searched for those that are not status updates."""
 SHOWN = 4
 """How many changes of a version fit into a line; '-o json' has all."""
 
@@ -34,8 +34,8 @@ SHOWN = 4
 @cluster_command()
 @cli.argument("words", nargs=-1, metavar="[TYPE/NAME]")
 @all_namespaces
-@cli.option("--limit", type=cli.at_least(1), default=20, metavar="N", help="At most this many lines; default 20.")
-@cli.option("--all", "with_components", is_flag=True, help="Also show what the cluster itself changed.")
+@cli.option("--limit", type=cli.at_least(1), default=20, metavar="N", help="Maximum number of lines; default 20.")
+@cli.option("--all", "with_components", is_flag=True, help="Also show changes made by cluster components.")
 @cli.option("-o", "--output", "output_format", type=cli.choice("json"), default="", help="One of: json.")
 async def history(
     context: Context,
@@ -46,10 +46,10 @@ async def history(
     with_components: bool,
     output_format: str,
 ) -> None:
-    """Show who changed an object, when and how: 'ctl history deployment/web'. It may be gone already.
+    """Show who changed an object, when and how, even if it was deleted: 'ctl history deployment/web'.
 
-    Without a name: the last changes by people, the newest first. 'ctl undo' takes them back. What 'ctl lab' did to
-    machines is there, too. Only --all shows the status updates of controllers and kubelets.
+    Without a name, show the latest changes by users, newest first; 'ctl undo' reverts them. Actions of 'ctl lab' on
+    machines are included. Status updates by controllers and kubelets are shown only with --all.
     """
     response: pb.HistoryResponse | pb.ChangesResponse
     if words:
@@ -57,29 +57,29 @@ async def history(
         is_filtered = not with_components and not output_format
         request = pb.HistoryRequest(object=reference(context, words), limit=max(limit, is_filtered * SEARCHED))
         response = await client.history(request)
-        kept = [each for each in response.versions if not is_filtered or not is_bookkeeping(each)]
-        if left_out := len(response.versions) - len(kept):
-            cli.echo(f"Status updates by the cluster itself: {left_out}; --all shows them.", err=True)
+        selected = [version for version in response.versions if not is_filtered or not is_bookkeeping(version)]
+        if hidden := len(response.versions) - len(selected):
+            cli.echo(f"Status updates by cluster components: {hidden}; --all shows them.", err=True)
     else:
         namespace = "" if all_namespaces else context.current_namespace()
         response = await client.changes(
             pb.ChangesRequest(namespace=namespace, limit=limit, with_components=with_components)
         )
-        kept = list(response.versions)
+        selected = list(response.versions)
         if not output_format:
-            await _add_changes(client, kept)
+            await _add_changes(client, selected)
     if output_format:
         from google.protobuf.json_format import MessageToDict
 
         return cli.echo(json_text(MessageToDict(response), indent=4), raw=True)
     now = datetime.now().astimezone()
-    versions = with_machines(kept, await _of_machines(context, client, words, all_namespaces), limit)
+    versions = with_machines(selected, await _lab_events(context, client, words, all_namespaces), limit)
     rows = [_row(version, now, with_name=not words) for version in versions]
     if not rows:
-        return cli.echo("Nobody has changed anything here, as far back as the history goes.", err=True)
+        return cli.echo("No changes found in the retained history.", err=True)
     cli.echo(render(("VERSION", "TIME", "AGE", "WHO", "WHAT"), rows), nl=False)
     if isinstance(response, pb.HistoryResponse) and response.is_cut and len(response.versions) < limit:
-        cli.echo(f"Older versions are gone: the history begins at {local(response.oldest_time, now)}.", err=True)
+        cli.echo(f"Older versions were discarded: the history begins at {local(response.oldest_time, now)}.", err=True)
 
 
 async def _add_changes(client: Client, versions: Sequence[pb.Version]) -> None:
@@ -87,20 +87,20 @@ async def _add_changes(client: Client, versions: Sequence[pb.Version]) -> None:
     from control.client import errors
 
     known: dict[str, dict[str, pb.Version]] = {}
-    for version in (each for each in versions if each.verb.startswith("update")):
+    for version in (candidate for candidate in versions if candidate.verb.startswith("update")):
         key = str(version.object)
         if key not in known:
             known[key] = {}
             with suppress(errors.ApiError):
                 past = await client.history(pb.HistoryRequest(object=version.object, limit=SEARCHED))
-                known[key] = {each.resource_version: each for each in past.versions}
+                known[key] = {earlier.resource_version: earlier for earlier in past.versions}
         version.changes[:] = known[key].get(version.resource_version, pb.Version()).changes
 
 
-async def _of_machines(
+async def _lab_events(
     context: Context, client: Client, words: Sequence[str], all_namespaces: bool
 ) -> "Sequence[core.Event]":
-    """The actions of 'ctl lab' on the machines: to the one that is named, or to all."""
+    """The actions of 'ctl lab' on the named machine, or on all machines."""
     from control.client import errors
     from protos.k8s import core_v1_pb2 as core
 
@@ -119,8 +119,8 @@ async def _of_machines(
 
 
 def with_machines(versions: Iterable[pb.Version], events: "Iterable[core.Event]", limit: int) -> list[pb.Version]:
-    """The versions and what 'ctl lab' did, the newest first. Pure."""
-    done = [
+    """Merge the versions with the actions of 'ctl lab', newest first. Pure."""
+    actions = [
         pb.Version(
             resource_version=event.metadata.resourceVersion,
             time=format_seconds(event.lastTimestamp.seconds),
@@ -129,8 +129,8 @@ def with_machines(versions: Iterable[pb.Version], events: "Iterable[core.Event]"
         )
         for event in events
     ]
-    # Events come with a delay, so their versions are not in the order of what happened.
-    merged = sorted([*versions, *done], key=lambda version: version.time, reverse=True) if done else [*versions]
+    # Events are written with a delay, so their resource versions are not in chronological order.
+    merged = sorted([*versions, *actions], key=lambda version: version.time, reverse=True) if actions else [*versions]
     return merged[:limit]
 
 
@@ -142,31 +142,31 @@ def reference(context: Context, words: Sequence[str]) -> pb.ObjectRef:
 
 
 def _row(version: pb.Version, now: datetime, with_name: bool) -> tuple[str, ...]:
-    more = len(version.changes) - SHOWN
-    shown = [*version.changes[:SHOWN], *([f"and {more} more"] if more > 0 else [])]
-    what = "; ".join(shown) or version.verb
+    remaining = len(version.changes) - SHOWN
+    shown = [*version.changes[:SHOWN], *([f"and {remaining} more"] if remaining > 0 else [])]
+    summary = "; ".join(shown) or version.verb
     if with_name and version.user != LAB:
-        named = version.object
+        ref = version.object
         verb = "delete" if version.verb == "update deletion" else version.verb
-        changed = f": {what}" if verb.startswith("update") and shown else ""
-        what = f"{verb} {kind_named(named.kind).singular}/{named.name}{changed}"
+        changed = f": {summary}" if verb.startswith("update") and shown else ""
+        summary = f"{verb} {kind_named(ref.kind).singular}/{ref.name}{changed}"
     when = (local(version.time, now), age(version.time, now)) if version.time else ("<unknown>", "")
-    return (version.resource_version, *when, who(version), what)
+    return (version.resource_version, *when, who(version), summary)
 
 
 def is_component(version: pb.Version) -> bool:
-    """Whether a part of the cluster wrote this version, and not a person. People's commands carry a trace id."""
+    """Whether a cluster component wrote this version, and not a user. Users' commands carry a trace ID."""
     return version.user.startswith(COMPONENTS) and not version.trace_id
 
 
 def is_bookkeeping(version: pb.Version) -> bool:
-    """Whether a part of the cluster only reported a status, or counted a deployment's revisions."""
+    """Whether a cluster component only updated a status or a deployment's revision annotations."""
     is_report = all(change.startswith(BOOKKEEPING) for change in version.changes)
     return is_component(version) and version.verb.startswith("update") and is_report
 
 
 def who(version: pb.Version) -> str:
-    """The author of a version: the user, and the program if it says more."""
+    """The author of a version: the user, and the program if it adds information."""
     if not version.user:
         return "<unknown>"
     name = version.user.removeprefix(COMPONENTS)

@@ -1,4 +1,4 @@
-"""Attaches to a new container, or prints its log if it has ended already."""
+"""Attaches to a new container, or prints its log if it has already exited."""
 
 import asyncio
 
@@ -12,27 +12,29 @@ from protos.k8s import core_v1_pb2 as core
 from protos.knarr import stream_pb2 as stream
 
 ENDED_DEADLINE_S = 5.0
-"""How long a pod's status may still say that a process runs after it has ended."""
+"""How long a pod's status may still report a container as running after it has exited."""
 
 
 async def join(client: Client, pod: core.Pod, container: str, stdin: bool, tty: bool) -> int:
-    """Attach to the container's process, or print its log if it has ended; returns its exit code.
+    """Attach to the container's process, or print its log if it has exited; returns its exit code.
 
     Raises ApiError and CtlError, as ``attach_to``.
     """
     meta = pod.metadata
     try:
         return await attach_to(client, pod, container, stdin, tty)
-    except (errors.ApiError, CtlError):  # the error depends on which component has noticed the end
+    except (errors.ApiError, CtlError):  # the error depends on which component noticed the exit
         try:
             async with asyncio.timeout(ENDED_DEADLINE_S):
-                await until(client, by_message(pod), meta.name, meta.namespace, lambda pod: bool(_ends(pod, container)))
+                await until(
+                    client, by_message(pod), meta.name, meta.namespace, lambda pod: bool(_exit_codes(pod, container))
+                )
         except TimeoutError:
-            pass  # the container still runs, so the error has another reason
+            pass  # the container is still running, so the error has another cause
         else:
             target = stream.ContainerRef(namespace=meta.namespace, pod=meta.name, container=container)
             await print_whole(client, stream.LogRequest(target=target), prefix=False)
-            return _ends(await client.get(core.Pod, meta.name, namespace=meta.namespace), container)[0]
+            return _exit_codes(await client.get(core.Pod, meta.name, namespace=meta.namespace), container)[0]
         raise
 
 
@@ -51,11 +53,11 @@ async def wait_until_started(client: Client, pod: core.Pod, container: str) -> N
 
 
 def _states(pod: core.Pod | None, container: str) -> list[core.ContainerState]:
-    """The container's present and previous state."""
+    """The container's current and previous state."""
     statuses = () if pod is None else (*pod.status.containerStatuses, *pod.status.ephemeralContainerStatuses)
-    return [state for each in statuses if each.name == container for state in (each.state, each.lastState)]
+    return [state for status in statuses if status.name == container for state in (status.state, status.lastState)]
 
 
-def _ends(pod: core.Pod | None, container: str) -> list[int]:
+def _exit_codes(pod: core.Pod | None, container: str) -> list[int]:
     """The exit codes of the container's runs, the last one first."""
     return [state.terminated.exitCode for state in _states(pod, container) if state.HasField("terminated")]

@@ -10,7 +10,7 @@ from ctl.parsing import cli
 @cli.argument("directory", default=".", metavar="[DIRECTORY]")
 @cli.option("-o", "--output", "file", default="", metavar="FILE", help="File or directory to write the manifests to.")
 def kustomize(context: Context, directory: str, file: str) -> None:
-    """Print what the kustomization of a directory makes; 'ctl apply -k DIRECTORY' applies it."""
+    """Build the kustomization in a directory and print its manifests; 'ctl apply -k DIRECTORY' applies them."""
     from ctl.kustomize.build import build
 
     text = build(Path(directory))

@@ -1,4 +1,4 @@
-"""``ctl label`` and ``ctl annotate``: the same command for two maps of the metadata."""
+"""``ctl label`` and ``ctl annotate``: one implementation for both metadata maps."""
 
 from collections.abc import Mapping, MutableMapping, Sequence
 from typing import Any
@@ -40,11 +40,11 @@ def split_changes(
     return list(words[:first]), changes
 
 
-def check_overwrites(present: Mapping[str, str], changes: Changes) -> None:
+def check_overwrites(current: Mapping[str, str], changes: Changes) -> None:
     """Raise CtlError if a key already has another value."""
     for key, value in changes.items():
-        if value is not None and present.get(key, value) != value:
-            raise CtlError(f"'{key}' already has a value ({present[key]}), and --overwrite is false")
+        if value is not None and current.get(key, value) != value:
+            raise CtlError(f"'{key}' already has a value ({current[key]}), and --overwrite is false")
 
 
 async def _change(
@@ -62,9 +62,9 @@ async def _change(
 ) -> None:
     """Change ``field`` in the metadata of all selected objects. Print the result, or the field's content if
     ``shows``."""
-    named_ones, changes = split_changes(words, has_files=bool(which["files"]), may_be_none=shows)
+    resources, changes = split_changes(words, has_files=bool(which["files"]), may_be_none=shows)
     if local:
-        refuse_with("--local", {"TYPE or NAME": named_ones, "--list": shows, "--resource-version": version})
+        refuse_with("--local", {"TYPE or NAME": resources, "--list": shows, "--resource-version": version})
 
         def edit(obj: Any) -> None:
             if not overwrite:
@@ -72,70 +72,70 @@ async def _change(
             change_map(getattr(obj.metadata, field), changes)
 
         return await write_local(edit, outcome(field, {}, changes), output_format, **which)
-    targets = await find_targets(context, client, named_ones, **which)
+    targets = await find_targets(context, client, resources, **which)
     if version and (len(targets) > 1 or which["selector"] or which["field_selector"] or which["everything"]):
         raise CtlError("--resource-version may only be used with a single resource")
 
-    async def one(target: Target) -> tuple[Any, str]:
+    async def update_target(target: Target) -> tuple[Any, str]:
         obj = await client.get(target.kind.message, target.name, namespace=target.namespace)
-        present = getattr(obj.metadata, field)
+        current = getattr(obj.metadata, field)
         if not overwrite:
-            check_overwrites(present, changes)
-        for key in missing_keys(present, changes):
+            check_overwrites(current, changes)
+        for key in missing_keys(current, changes):
             cli.echo(f'{field[:-1]} "{key}" not found.')
-        done = outcome(field, present, changes)
+        result = outcome(field, current, changes)
         if dry_run == "client":
-            change_map(present, changes)
-        elif differs(present, changes):
+            change_map(current, changes)
+        elif differs(current, changes):
             patch = {"metadata": {field: changes, **({"resourceVersion": version} if version else {})}}
             obj = await client.patch(
                 target.kind.message, target.name, patch, target.namespace, dry_run=dry_run == "server"
             )
         if shows:
             _show(target, field, getattr(obj.metadata, field), alone=len(targets) == 1 or bool(which["files"]))
-        return obj, "" if shows else done
+        return obj, "" if shows else result
 
-    await write_each(targets, one, output_format, dry_run)
+    await write_each(targets, update_target, output_format, dry_run)
 
 
-def _show(target: Target, field: str, present: Mapping[str, str], alone: bool) -> None:
+def _show(target: Target, field: str, current: Mapping[str, str], alone: bool) -> None:
     if not alone:
         cli.echo(f"Listing {field} for {target.kind.kind}.{target.kind.group}/{target.name}:")
-    for key, value in sorted(present.items()):
+    for key, value in sorted(current.items()):
         cli.echo(f"{'' if alone else ' '}{key}={value}")
 
 
-def change_map(present: MutableMapping[str, str], changes: Changes) -> None:
+def change_map(current: MutableMapping[str, str], changes: Changes) -> None:
     """Change the map like the server would."""
     for key, value in changes.items():
         if value is None:
-            present.pop(key, None)
+            current.pop(key, None)
         else:
-            present[key] = value
+            current[key] = value
 
 
-def differs(present: Mapping[str, str], changes: Changes) -> bool:
+def differs(current: Mapping[str, str], changes: Changes) -> bool:
     """Whether the changes make a difference."""
-    return any(present.get(key) != value for key, value in changes.items())
+    return any(current.get(key) != value for key, value in changes.items())
 
 
-def missing_keys(present: Mapping[str, str], changes: Changes) -> list[str]:
+def missing_keys(current: Mapping[str, str], changes: Changes) -> list[str]:
     """The keys to remove that do not exist."""
-    return [key for key, value in changes.items() if value is None and key not in present]
+    return [key for key, value in changes.items() if value is None and key not in current]
 
 
-def outcome(field: str, present: Mapping[str, str], changes: Changes) -> str:
+def outcome(field: str, current: Mapping[str, str], changes: Changes) -> str:
     """The word for the result: ``annotated``, ``labeled``, ``unlabeled``, or ``not labeled`` if nothing changes."""
     if field == "annotations":
         return "annotated"
-    if not differs(present, changes):
+    if not differs(current, changes):
         return "not labeled"
     return "unlabeled" if all(value is None for value in changes.values()) else "labeled"
 
 
 def _command(name: str, field: str, help_text: str) -> cli.Command:
-    async def change(context: Context, client: Client, words: Sequence[str], **how: Any) -> None:
-        await _change(context, client, field, words, **how)
+    async def change(context: Context, client: Client, words: Sequence[str], **flags: Any) -> None:
+        await _change(context, client, field, words, **flags)
 
     change.__doc__ = help_text
     for option in (

@@ -1,4 +1,4 @@
-"""``ctl apply view-last-applied`` and its like: the manifest that an object was applied from, which it remembers."""
+"""``ctl apply view-last-applied``, ``set-last-applied`` and ``edit-last-applied``."""
 
 import json
 from collections.abc import Sequence
@@ -21,14 +21,14 @@ from ctl.verbs.writing import write_each
 
 
 async def _text(client: Client, target: Target) -> str:
-    """The remembered manifest. Raises CtlError if there is none."""
+    """The last applied configuration. Raises CtlError if there is none."""
     obj = await client.get(target.kind.message, target.name, namespace=target.namespace)
     if LAST_APPLIED not in obj.metadata.annotations:
         raise CtlError(f"no last-applied-configuration annotation found on resource: {target.name}")
     return str(obj.metadata.annotations[LAST_APPLIED])
 
 
-async def _remember(client: Client, target: Target, text: str, is_dry: bool = False) -> Any:
+async def _set_annotation(client: Client, target: Target, text: str, is_dry: bool = False) -> Any:
     patch = {"metadata": {"annotations": {LAST_APPLIED: text}}}
     return await client.patch(target.kind.message, target.name, patch, target.namespace, dry_run=is_dry)
 
@@ -38,7 +38,7 @@ async def _remember(client: Client, target: Target, text: str, is_dry: bool = Fa
 @selection
 @cli.option("-o", "--output", "form", type=cli.choice("yaml", "json"), default="yaml", help="Output format.")
 async def view(context: Context, client: Client, words: Sequence[str], form: str, **which: Any) -> None:
-    """Print the manifest that an object was last applied from."""
+    """Print the last-applied-configuration annotation of an object."""
     for target in await find_targets(context, client, words, **which):
         manifest = json.loads(await _text(client, target))
         text = to_yaml(manifest) if form == "yaml" else f"{json_text(manifest, indent=2)}\n"
@@ -47,7 +47,7 @@ async def view(context: Context, client: Client, words: Sequence[str], form: str
 
 @cluster_command("set-last-applied")
 @filenames
-@cli.option("--create-annotation", "creates", is_flag=True, help="Also for objects that were not applied yet.")
+@cli.option("--create-annotation", "creates", is_flag=True, help="Create the annotation if it does not exist.")
 @dry_run
 @output()
 async def set_(
@@ -59,12 +59,12 @@ async def set_(
     dry_run: str,
     output_format: str,
 ) -> None:
-    """Remember the manifests in files as those that the objects were applied from, without applying them."""
+    """Set the last-applied-configuration annotation of objects from files, without applying the files."""
     if not files:
         raise CtlError("must specify one of -f and -k")
     namespace, explicit = context.current_namespace(), context.namespace is not None
 
-    async def one(manifest: Manifest) -> tuple[Any, str]:
+    async def set_one(manifest: Manifest) -> tuple[Any, str]:
         obj = place(manifest.obj, namespace, explicit)
         target = Target(by_message(obj), obj.metadata.name, obj.metadata.namespace)
         if not creates:
@@ -72,21 +72,21 @@ async def set_(
         if dry_run == "client":
             return obj, "configured"
         text = applied_text(configuration_of(obj, manifest.document))
-        return await _remember(client, target, text, dry_run == "server"), "configured"
+        return await _set_annotation(client, target, text, dry_run == "server"), "configured"
 
-    await write_each(read_manifests(files, recursive), one, output_format, dry_run)
+    await write_each(read_manifests(files, recursive), set_one, output_format, dry_run)
 
 
 @cluster_command("edit-last-applied")
 @cli.argument("words", nargs=-1, metavar="TYPE NAME")
 @filenames
 async def edit(context: Context, client: Client, words: Sequence[str], **which: Any) -> None:
-    """Edit the manifest that an object was last applied from."""
+    """Edit the last-applied-configuration annotation of an object."""
     for target in await find_targets(context, client, words, **which):
         before = json.loads(await _text(client, target))
         after = edited(before, target.kind.message)
         if after is None or after == before:
             cli.echo("Edit cancelled, no changes made." if after else "Edit cancelled, saved file was empty.")
             continue
-        await _remember(client, target, json.dumps(after, separators=(",", ":"), sort_keys=True) + "\n")
+        await _set_annotation(client, target, json.dumps(after, separators=(",", ":"), sort_keys=True) + "\n")
         cli.echo(f"{named(target.kind, target.name)} edited")

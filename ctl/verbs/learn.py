@@ -1,4 +1,4 @@
-"""``ctl learn check``: verifies the answers to the tasks of the lessons in docs/learn."""
+"""``ctl learn check``: checks the solutions to the tasks of the lessons in docs/learn."""
 
 from collections.abc import AsyncIterator, Callable
 
@@ -20,9 +20,9 @@ Findings = AsyncIterator[tuple[bool, str]]
 
 
 async def _rights(client: Client, namespace: str) -> Findings:
-    async def may(verb: str, resource: str, where: str) -> bool:
-        wanted = {"verb": verb, "resource": resource, "namespace": where}
-        spec = {"user": "bob", "groups": ["system:authenticated"], "resourceAttributes": wanted}
+    async def may(verb: str, resource: str, scope: str) -> bool:
+        attributes = {"verb": verb, "resource": resource, "namespace": scope}
+        spec = {"user": "bob", "groups": ["system:authenticated"], "resourceAttributes": attributes}
         return (await client.create(authorization.SubjectAccessReview(spec=spec))).status.allowed
 
     yield await may("list", "pods", ""), "bob may list the pods of all namespaces"
@@ -32,11 +32,11 @@ async def _rights(client: Client, namespace: str) -> Findings:
 
 async def _volume(client: Client, namespace: str) -> Findings:
     pod = await client.get(core.Pod, "reader", namespace)
-    claims = {each.name: each.volumeSource.persistentVolumeClaim for each in pod.spec.volumes}
+    claims = {volume.name: volume.volumeSource.persistentVolumeClaim for volume in pod.spec.volumes}
     claims = {name: claim for name, claim in claims.items() if claim.claimName == "notes"}
-    mounts = [each for container in pod.spec.containers for each in container.volumeMounts if each.name in claims]
+    mounts = [mount for container in pod.spec.containers for mount in container.volumeMounts if mount.name in claims]
     yield bool(mounts), "the pod reader mounts the claim notes"
-    yield all(each.readOnly or claims[each.name].readOnly for each in mounts), "it cannot write there"
+    yield all(mount.readOnly or claims[mount.name].readOnly for mount in mounts), "it cannot write there"
     yield pod.status.phase in ("Running", "Succeeded"), "it has started without an error"
     log = client.log(stream.LogRequest(target=stream.ContainerRef(namespace=namespace, pod="reader")))
     yield b"timber" in b"".join([chunk.data async for chunk in log]), "it has printed the notes"
@@ -45,7 +45,7 @@ async def _volume(client: Client, namespace: str) -> Findings:
 async def _operator(client: Client, namespace: str) -> Findings:
     job = await client.get(batch.CronJob, "hello", namespace)
     yield job.spec.concurrencyPolicy == "Forbid", "the CronJob hello has the concurrencyPolicy Forbid"
-    writers = {each.manager for each in job.metadata.managedFields if b"f:concurrencyPolicy" in each.fieldsV1.Raw}
+    writers = {entry.manager for entry in job.metadata.managedFields if b"f:concurrencyPolicy" in entry.fieldsV1.Raw}
     yield "crontabs" in writers, "the operator has set it"
 
 
@@ -88,13 +88,13 @@ TASKS: dict[str, Callable[[Client, str], Findings]] = {
 @cluster_command()
 @cli.argument("lesson", type=cli.choice(*TASKS))
 async def check(context: Context, client: Client, lesson: str) -> None:
-    """Verify your answer to the task of a lesson: 'ctl learn check 11'. It changes nothing.
+    """Check your solution to the task of a lesson: 'ctl learn check 11'. This changes nothing.
 
     Exit code 1 until the task is solved.
     """
     try:
-        async for holds, wanted in TASKS[lesson](client, context.current_namespace()):
-            cli.echo(f"{'ok:     ' if holds else 'not yet:'} {wanted}")
+        async for holds, requirement in TASKS[lesson](client, context.current_namespace()):
+            cli.echo(f"{'ok:     ' if holds else 'not yet:'} {requirement}")
             if not holds:
                 raise Failure(1)
     except errors.NotFound as err:

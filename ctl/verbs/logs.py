@@ -44,7 +44,7 @@ async def logs(
     most: int | None,
     insecure_skip_tls_verify_backend: bool,
 ) -> None:
-    """Do what ``ctl.quick.logs`` leaves to this function."""
+    """The full path of ``ctl.quick.logs``."""
     if bool(words) == bool(selector) or len(words) > 2:
         raise CtlError("expected 'logs [-f] [-p] (POD | TYPE/NAME) [-c CONTAINER]', or -l LABELS")
     if since and since_time:
@@ -59,11 +59,11 @@ async def logs(
     prefix = prefix or all_pods
     if not pods:
         cli.echo(f"No resources found in {namespace} namespace.", err=True)
-    wanted = container or (words[1] if len(words) == 2 else "")
+    container_name = container or (words[1] if len(words) == 2 else "")
     requests = [
         _request(pod, name, follow, previous, timestamps, since, since_time, limit_bytes)
         for pod in pods
-        for name in (container_names(pod) if all_containers else [container_of(pod, wanted)])
+        for name in (container_names(pod) if all_containers else [container_of(pod, container_name)])
     ]
     lines = TAIL_BY_SELECTOR if selector and tail < 0 else tail
     for request in requests:
@@ -83,16 +83,16 @@ async def logs(
 
 
 class _PrintedErrors:
-    """Context manager that prints errors of the server instead of raising them, if that is ``wanted``."""
+    """Context manager that prints server errors instead of raising them, if ``enabled``."""
 
-    def __init__(self, wanted: bool) -> None:
-        self._wanted = wanted
+    def __init__(self, enabled: bool) -> None:
+        self._enabled = enabled
 
     def __enter__(self) -> None:
         pass
 
     def __exit__(self, kind: type[BaseException] | None, err: BaseException | None, trace: object) -> bool:
-        is_printed = self._wanted and isinstance(err, errors.ApiError)
+        is_printed = self._enabled and isinstance(err, errors.ApiError)
         if is_printed and err is not None:
             cli.echo(explain(err) or str(err), err=True)
         return is_printed
@@ -149,7 +149,7 @@ async def _copy(client: Client, request: stream.LogRequest, prefix: bool, ignore
     at_line_start = True
     with _PrintedErrors(ignores):
         async for chunk in client.log(request):
-            write_all(STDOUT, _prefixed(chunk.data, request, at_line_start) if prefix else chunk.data)
+            write_all(STDOUT, _add_prefix(chunk.data, request, at_line_start) if prefix else chunk.data)
             at_line_start = chunk.data.endswith(b"\n")
 
 
@@ -157,9 +157,9 @@ async def print_whole(client: Client, request: stream.LogRequest, prefix: bool) 
     """Print a log when all of it has arrived. A slow reader, such as a pager, could otherwise exceed the server's
     timeout."""
     data = b"".join([chunk.data async for chunk in client.log(request)])
-    write_all(STDOUT, _prefixed(data, request, True) if prefix and data else data)
+    write_all(STDOUT, _add_prefix(data, request, True) if prefix and data else data)
 
 
-def _prefixed(data: bytes, request: stream.LogRequest, at_line_start: bool) -> bytes:
+def _add_prefix(data: bytes, request: stream.LogRequest, at_line_start: bool) -> bytes:
     lead = f"[pod/{request.target.pod}/{request.target.container}] ".encode()
     return re.sub(rb"\n(?=.)", b"\n" + lead, (lead if at_line_start else b"") + data, flags=re.DOTALL)

@@ -47,19 +47,22 @@ async def patch(
     """Change fields of an object: ctl patch rc kubia -p '{"spec":{"replicas":2}}'."""
     if (text is None) == (patch_file is None):
         raise CtlError("must specify one of -p and --patch-file")
-    given = read_text(patch_file) if patch_file else str(text)
+    patch_text = read_text(patch_file) if patch_file else str(text)
     if local:
         refuse_with("--local", {"TYPE or NAME": words, "--subresource": subresource})
         return await write_local(
-            lambda obj: obj.CopyFrom(patched(obj, given, patch_type or "strategic")), "patched", output_format, **which
+            lambda obj: obj.CopyFrom(patched(obj, patch_text, patch_type or "strategic")),
+            "patched",
+            output_format,
+            **which,
         )
 
-    async def one(target: Target) -> tuple[Any, str]:
+    async def patch_target(target: Target) -> tuple[Any, str]:
         form = patch_type or ("merge" if target.kind.custom else "strategic")
-        content = parse_patch(given, form)
+        content = parse_patch(patch_text, form)
         before = await client.get(target.kind.message, target.name, namespace=target.namespace)
         if dry_run == "client":
-            return patched(before, given, form), "patched"
+            return patched(before, patch_text, form), "patched"
         stored = await client.patch(
             target.kind.message,
             target.name,
@@ -69,8 +72,8 @@ async def patch(
             subresource=subresource or "",
             dry_run=dry_run == "server",
         )
-        if subresource == "scale":  # the answer is a Scale then
+        if subresource == "scale":  # the response is then a Scale
             return before, "patched"
         return stored, "patched (no change)" if stored == before else "patched"
 
-    await write_each(await find_targets(context, client, words, **which), one, output_format, dry_run)
+    await write_each(await find_targets(context, client, words, **which), patch_target, output_format, dry_run)

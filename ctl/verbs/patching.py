@@ -1,4 +1,4 @@
-"""Patches that the user writes in JSON or YAML, and what they make of an object."""
+"""Parses the patches that users write in JSON or YAML, and applies them locally."""
 
 from typing import Any
 
@@ -15,13 +15,13 @@ def parse_patch(text: str, patch_type: str) -> Any:
     expected = list if patch_type == "json" else dict
     if not isinstance(content, expected):
         raise CtlError(
-            f"a {patch_type} patch is {'a list of operations' if expected is list else 'an object'}, not {text!r}"
+            f"a {patch_type} patch must be {'a list of operations' if expected is list else 'an object'}, not {text!r}"
         )
     return content
 
 
 def patched(obj: Any, text: str, patch_type: str) -> Any:
-    """Apply a patch to the object. Raises CtlError, which names the wrong field."""
+    """Apply a patch to the object. Raises CtlError, which names the invalid field."""
     from control.api.codec import from_json, to_json
     from control.api.patch import PatchError, apply_operations, merge, strategic
 

@@ -49,12 +49,12 @@ def parse_forward(text: str) -> Forward:
 async def port_forward(context: Context, client: Client, name: str, ports: Sequence[str], address: str) -> None:
     """Forward local ports to a pod: 'ctl port-forward POD 8080', 'ctl port-forward svc/web 8000:80'.
 
-    Each connection is a stream of its own, so a pod that goes away ends its connections, not the command: the next
-    connection goes to the pod that TYPE/NAME selects then.
+    Each connection is a separate stream, so a pod that terminates closes its connections but does not stop the command.
+    The next connection goes to the pod that TYPE/NAME selects at that time.
     """
     namespace = context.current_namespace()
     forwards = [parse_forward(text) for text in ports]
-    # Report wrong names and ports now, not at the first connection.
+    # Report invalid names and ports now, not at the first connection.
     pod, service = await pod_named(client, name, namespace), await _service(client, name, namespace)
     async with asyncio.TaskGroup() as tasks:
         for forward in forwards:
@@ -82,7 +82,7 @@ async def _serve(
     reader: asyncio.StreamReader,
     writer: asyncio.StreamWriter,
 ) -> None:
-    """Forward one connection. An error is printed, and ends only this connection."""
+    """Forward one connection. An error is printed, and closes only this connection."""
     cli.echo(f"Handling connection for {writer.get_extra_info('sockname')[1]}")
     try:
         pod = await pod_named(client, name, namespace)
@@ -104,21 +104,21 @@ async def _service(client: Client, name: str, namespace: str) -> core.Service | 
     return await client.get(core.Service, object_name, namespace=namespace) if kind.native == "Service" else None
 
 
-def find_port(wanted: int | str, pod: core.Pod, service: core.Service | None) -> tuple[int, int]:
-    """The number of the port ``wanted``, and the pod's port behind it, which may differ for a service.
+def find_port(requested: int | str, pod: core.Pod, service: core.Service | None) -> tuple[int, int]:
+    """The number of the port ``requested``, and the pod's port behind it, which may differ for a service.
 
     Raises CtlError if there is none.
     """
     if service is None:
-        port = wanted if isinstance(wanted, int) else _named(pod, wanted)
+        port = requested if isinstance(requested, int) else _named(pod, requested)
         if port is None:
-            raise CtlError(f"Pod '{pod.metadata.name}' does not have a named port '{wanted}'")
+            raise CtlError(f"Pod '{pod.metadata.name}' does not have a named port '{requested}'")
         return port, port
-    for each in service.spec.ports:
-        if wanted in (each.port, each.name):
-            by_name = _named(pod, each.targetPort.strVal) if each.targetPort.type == 1 else each.targetPort.intVal
-            return each.port, by_name or each.port
-    raise CtlError(f"Service {service.metadata.name} does not have a service port {wanted}")
+    for entry in service.spec.ports:
+        if requested in (entry.port, entry.name):
+            by_name = _named(pod, entry.targetPort.strVal) if entry.targetPort.type == 1 else entry.targetPort.intVal
+            return entry.port, by_name or entry.port
+    raise CtlError(f"Service {service.metadata.name} does not have a service port {requested}")
 
 
 def _named(pod: core.Pod, name: str) -> int | None:

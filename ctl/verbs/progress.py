@@ -13,7 +13,7 @@ def progress(obj: Any) -> tuple[str, bool]:
     if kind != "Deployment" and obj.spec.updateStrategy.type != "RollingUpdate":
         raise CtlError(f"rollout status is only available for RollingUpdate strategy type: {obj.metadata.name}")
     if obj.metadata.generation > obj.status.observedGeneration:
-        return f"Waiting for {_WORDS[kind]} spec update to be observed...", False
+        return f"Waiting for {_KIND_NAMES[kind]} spec update to be observed...", False
     return _PROGRESS[kind](obj)
 
 
@@ -36,11 +36,11 @@ def _of_deployment(deployment: Any) -> tuple[str, bool]:
 
 def _of_daemon_set(daemons: Any) -> tuple[str, bool]:
     name, status = daemons.metadata.name, daemons.status
-    waiting, wanted = f'Waiting for daemon set "{name}" rollout to finish: ', status.desiredNumberScheduled
-    if status.updatedNumberScheduled < wanted:
-        return f"{waiting}{status.updatedNumberScheduled} out of {wanted} new pods have been updated...", False
-    if status.numberAvailable < wanted:
-        return f"{waiting}{status.numberAvailable} of {wanted} updated pods are available...", False
+    waiting, desired = f'Waiting for daemon set "{name}" rollout to finish: ', status.desiredNumberScheduled
+    if status.updatedNumberScheduled < desired:
+        return f"{waiting}{status.updatedNumberScheduled} out of {desired} new pods have been updated...", False
+    if status.numberAvailable < desired:
+        return f"{waiting}{status.numberAvailable} of {desired} updated pods are available...", False
     return f'daemon set "{name}" successfully rolled out', True
 
 
@@ -48,14 +48,14 @@ def _of_stateful_set(stateful: Any) -> tuple[str, bool]:
     spec, status = stateful.spec, stateful.status
     if status.readyReplicas < spec.replicas:
         return f"Waiting for {spec.replicas - status.readyReplicas} pods to be ready...", False
-    wanted, updated = spec.replicas - spec.updateStrategy.rollingUpdate.partition, status.updatedReplicas
-    if updated < wanted:
-        progress = f"{updated} out of {wanted} new pods have been updated..."
+    desired, updated = spec.replicas - spec.updateStrategy.rollingUpdate.partition, status.updatedReplicas
+    if updated < desired:
+        progress = f"{updated} out of {desired} new pods have been updated..."
         return f"Waiting for partitioned roll out to finish: {progress}", False
     return f"partitioned roll out complete: {updated} new pods have been updated...", True
 
 
-_WORDS = {"Deployment": "deployment", "DaemonSet": "daemon set", "StatefulSet": "statefulset"}
+_KIND_NAMES = {"Deployment": "deployment", "DaemonSet": "daemon set", "StatefulSet": "statefulset"}
 _PROGRESS: dict[str, Callable[[Any], tuple[str, bool]]] = {
     "Deployment": _of_deployment,
     "DaemonSet": _of_daemon_set,

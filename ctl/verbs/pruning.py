@@ -1,4 +1,4 @@
-"""Deletes what a command replaces, and with ``ctl apply --prune`` what the files no longer have."""
+"""Deletes the objects that a command replaces, and those that ``ctl apply --prune`` no longer finds in the files."""
 
 import math
 import time
@@ -46,15 +46,15 @@ class Deletion:
         name, namespace = obj.metadata.name, obj.metadata.namespace
         grace_s = None if self.grace_period < 0 else self.grace_period
         try:
-            gone = await client.delete(type(obj), name, namespace, grace_s, self.cascade.capitalize())
+            deleted = await client.delete(type(obj), name, namespace, grace_s, self.cascade.capitalize())
         except errors.NotFound:
             return
         if not (waits or self.wait):
             return
         limit_s = parse_duration(self.timeout)
-        ends_at = time.monotonic() + limit_s if limit_s else math.inf
+        deadline = time.monotonic() + limit_s if limit_s else math.inf
         try:
-            await wait_until_gone(client, Target(by_message(obj), name, namespace), gone.metadata.uid, ends_at)
+            await wait_until_gone(client, Target(by_message(obj), name, namespace), deleted.metadata.uid, deadline)
         except TimeoutError:
             raise CtlError(f"timed out waiting for the deletion of {full_name(obj)}") from None
 
@@ -71,16 +71,16 @@ async def pruned(
 ) -> None:
     """Delete the objects that were applied once, match ``selector`` and are not among ``applied``.
 
-    ``has_namespace``: the user has named a namespace, so only objects in it may go.
+    ``has_namespace``: the user specified a namespace, so only objects in it may be deleted.
     """
-    kept = {obj.metadata.uid for obj in applied}
+    applied_uids = {obj.metadata.uid for obj in applied}
     namespaces = sorted({obj.metadata.namespace for obj in applied} - {""})
     for kind in _kinds(allowed):
         if has_namespace and not kind.namespaced:
             continue
         for namespace in namespaces if kind.namespaced else [""]:
             for obj in await list_all(client, kind, namespace, selector):
-                if obj.metadata.uid in kept or LAST_APPLIED not in obj.metadata.annotations:
+                if obj.metadata.uid in applied_uids or LAST_APPLIED not in obj.metadata.annotations:
                     continue
                 if dry_run == "none":
                     await rules.delete(client, obj)
@@ -92,7 +92,7 @@ def _kinds(allowed: Sequence[str]) -> Iterator[Kind]:
     """The kinds of ``--prune-allowlist``, or the default ones. Raises CtlError."""
     if not allowed:
         yield from map(by_name, PRUNED)
-    for text in (part for each in allowed for part in each.split(",")):
+    for text in (part for argument in allowed for part in argument.split(",")):
         version, _, kind = text.rpartition("/")
         if version.count("/") != 1:
             raise CtlError(f"invalid GroupVersionKind format: {text}, please follow <group/version/kind>")

@@ -35,8 +35,8 @@ def print_raw(context: Context, path: str, method: str = "GET", body: bytes = b"
     finish(_print(Blocking(_login(context)), call))
 
 
-async def _print(carrier: Blocking, call: Call) -> None:
-    body = carrier.stream(call, None)
+async def _print(transport: Blocking, call: Call) -> None:
+    body = transport.stream(call, None)
     try:
         async with aclosing(body.chunks()) as chunks:
             async for chunk in chunks:  # a watch does not end
@@ -47,7 +47,7 @@ async def _print(carrier: Blocking, call: Call) -> None:
 
 
 def _login(context: Context) -> Login:
-    """The address of the HTTP API, from kubectl's config, and our credentials. Raises CtlError."""
+    """The address of the HTTP API, from kubectl's config, and the credentials for it. Raises CtlError."""
     path = context.config or context.layout.kubeconfig
     with suppress(OSError, ValueError):  # the cluster's own config has only the gRPC address
         if login := _served(configured(context)):

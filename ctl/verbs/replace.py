@@ -1,4 +1,4 @@
-"""``ctl replace``: replaces objects by those of a file."""
+"""``ctl replace``: replaces objects with those in a file."""
 
 from collections.abc import Sequence
 from typing import Any
@@ -25,7 +25,7 @@ from protos.k8s.autoscaling_v1_pb2 import Scale
 @validation
 @saving
 @cli.option("--force", is_flag=True, help="Delete and recreate the object, for fields that are immutable.")
-@cli.option("--subresource", type=cli.choice("status", "scale"), help="Replace only this part, such as status.")
+@cli.option("--subresource", type=cli.choice("status", "scale"), help="Replace only this subresource.")
 @cli.option("--raw", default="", metavar="PATH", help="Send the file to this path of Kubernetes' HTTP API.")
 @deletion
 async def replace(
@@ -42,7 +42,7 @@ async def replace(
     raw: str,
     **deletion: Any,
 ) -> None:
-    """Replace objects by those of a file. Fields that the file lacks are removed, or get their defaults."""
+    """Replace objects with those in a file. Fields that the file omits are removed or reset to their defaults."""
     if not files:
         raise CtlError("must specify one of -f and -k")
     rules = Deletion(**deletion)
@@ -60,7 +60,7 @@ async def replace(
         raise CtlError("--dry-run can not be used when --force is set")
     namespace, explicit = context.current_namespace(), context.namespace is not None
 
-    async def one(manifest: Manifest) -> tuple[Any, str]:
+    async def replace_one(manifest: Manifest) -> tuple[Any, str]:
         obj = place(manifest.obj, namespace, explicit)
         if saves or LAST_APPLIED in obj.metadata.annotations:
             remember(obj, manifest.document)
@@ -76,11 +76,11 @@ async def replace(
             return obj, "replaced"
         return await (client.update_status if subresource else client.update)(obj, is_dry), "replaced"
 
-    await write_each(read_manifests(files, recursive, validate), one, output_format, dry_run)
+    await write_each(read_manifests(files, recursive, validate), replace_one, output_format, dry_run)
 
 
 def _scale_of(obj: Any) -> Scale:
-    """The number of replicas that a workload's manifest wants."""
+    """A Scale with the desired replicas of a workload's manifest."""
     scale = Scale()
     scale.metadata.name, scale.metadata.namespace = obj.metadata.name, obj.metadata.namespace
     scale.spec.replicas = obj.spec.replicas

@@ -36,7 +36,7 @@ TEMPLATED = ("Deployment", "DaemonSet", "StatefulSet")
 
 def _check(kind: Kind, kinds: Sequence[str]) -> None:
     if kind.native not in kinds:
-        raise CtlError(f"{label_of(kind)} cannot be rolled out so: name a {', '.join(kinds).lower()}")
+        raise CtlError(f"{label_of(kind)} does not support this rollout command: specify a {', '.join(kinds).lower()}")
 
 
 async def _objects(
@@ -50,10 +50,10 @@ async def _objects(
     targets = await find_targets(context, client, words, **which)
     for target in targets:
         _check(target.kind, kinds)
-    return [(each.kind, await client.get(each.kind.message, each.name, each.namespace)) for each in targets]
+    return [(target.kind, await client.get(target.kind.message, target.name, target.namespace)) for target in targets]
 
 
-def _changing(function: Any) -> Any:
+def _write_options(function: Any) -> Any:
     """Add the options of the commands that change workloads."""
     return selection(dry_run(output()(function)))
 
@@ -66,9 +66,9 @@ async def _patch_each(
     dry_run: str,
     output_format: str,
 ) -> None:
-    """Send each object the patch that ``patch_of`` makes of it. It may raise CtlError instead."""
+    """Send each object the patch that ``patch_of`` returns for it. ``patch_of`` may raise CtlError instead."""
 
-    async def one(pair: tuple[Kind, Any]) -> tuple[Any, str]:
+    async def patch_one(pair: tuple[Kind, Any]) -> tuple[Any, str]:
         kind, obj = pair
         patch = patch_of(obj)
         if dry_run == "client":
@@ -76,7 +76,7 @@ async def _patch_each(
         name, namespace = obj.metadata.name, obj.metadata.namespace
         return await client.patch(kind.message, name, patch, namespace, dry_run=dry_run == "server"), done
 
-    await write_each(targets, one, output_format, dry_run)
+    await write_each(targets, patch_one, output_format, dry_run)
 
 
 # --- status --------------------------------------------------------------------------------------------------------
@@ -98,15 +98,15 @@ def status(
     kustomization: str,
     **which: Any,
 ) -> None:
-    """Show how far a rollout is, until it is over."""
+    """Show the status of a rollout, and wait until it completes."""
     import asyncio
 
     seconds = parse_duration(timeout)
 
     async def follow() -> None:
         async with context.client() as client:
-            named_ones = named_files(files, kustomization)
-            targets = await _objects(context, client, words, TEMPLATED, files=named_ones, **which)
+            sources = named_files(files, kustomization)
+            targets = await _objects(context, client, words, TEMPLATED, files=sources, **which)
             try:
                 async with asyncio.timeout(seconds or None):
                     for _, obj in targets:
@@ -121,10 +121,10 @@ def status(
 
 
 async def _follow(client: Client, obj: Any, watch: bool) -> None:
-    text, over = progress(obj)
+    text, is_complete = progress(obj)
     cli.echo(text)
     version, fields = obj.metadata.resourceVersion, f"metadata.name={obj.metadata.name}"
-    while watch and not over:
+    while watch and not is_complete:
         events = client.watch(type(obj), obj.metadata.namespace, field_selector=fields, resource_version=version)
         try:
             async with aclosing(events) as changes:
@@ -134,10 +134,10 @@ async def _follow(client: Client, obj: Any, watch: bool) -> None:
                         raise CtlError("object has been deleted")
                     if change.type == "BOOKMARK":
                         continue
-                    before, (text, over) = text, progress(change.object)
+                    before, (text, is_complete) = text, progress(change.object)
                     if text != before:
                         cli.echo(text)
-                    if over:
+                    if is_complete:
                         return
         except errors.Expired:
             version = ""
@@ -148,11 +148,11 @@ async def _follow(client: Client, obj: Any, watch: bool) -> None:
 
 @cluster_command()
 @cli.argument("words", nargs=-1, metavar="TYPE [NAME...]")
-@_changing
+@_write_options
 async def restart(
     context: Context, client: Client, words: Sequence[str], dry_run: str, output_format: str, **which: Any
 ) -> None:
-    """Replace the pods of workloads step by step. A TYPE without names means all its objects in the namespace."""
+    """Restart the pods of workloads with a rolling update. A TYPE without names selects all in the namespace."""
     now = datetime.now(UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
 
     def patch_of(obj: Any) -> dict[str, Any]:
@@ -168,11 +168,11 @@ async def restart(
 
 @cluster_command()
 @cli.argument("words", nargs=-1, metavar="TYPE NAME")
-@_changing
+@_write_options
 async def pause(
     context: Context, client: Client, words: Sequence[str], dry_run: str, output_format: str, **which: Any
 ) -> None:
-    """Pause rollouts: changes of the template wait until 'ctl rollout resume'."""
+    """Pause a rollout. Changes to the pod template take effect after 'ctl rollout resume'."""
 
     def patch_of(obj: Any) -> dict[str, Any]:
         if obj.spec.paused:
@@ -185,11 +185,11 @@ async def pause(
 
 @cluster_command()
 @cli.argument("words", nargs=-1, metavar="TYPE NAME")
-@_changing
+@_write_options
 async def resume(
     context: Context, client: Client, words: Sequence[str], dry_run: str, output_format: str, **which: Any
 ) -> None:
-    """Roll out the changes that were made while it was paused."""
+    """Resume a paused rollout."""
 
     def patch_of(obj: Any) -> dict[str, Any]:
         if not obj.spec.paused:
@@ -200,7 +200,7 @@ async def resume(
     await _patch_each(client, targets, patch_of, "resumed", dry_run, output_format)
 
 
-# --- the past ------------------------------------------------------------------------------------------------------
+# --- history -------------------------------------------------------------------------------------------------------
 
 
 def revision_of(obj: Any) -> int:
@@ -223,17 +223,19 @@ def template_in(revision: Any) -> Any:
 def annotations_with(revision: Any, deployment: Any) -> dict[str, str]:
     """The deployment's annotations after an undo: those of the old ReplicaSet, including the change cause."""
     then, now = revision.metadata.annotations, deployment.metadata.annotations
-    kept = {key: now[key] for key in BY_OTHERS if key in now}
-    return kept | {key: value for key, value in then.items() if key not in BY_OTHERS}
+    preserved = {key: now[key] for key in BY_OTHERS if key in now}
+    return preserved | {key: value for key, value in then.items() if key not in BY_OTHERS}
 
 
 async def _revisions(client: Client, obj: Any) -> dict[int, Any]:
     """The objects that store the workload's templates, by revision: ReplicaSets for a Deployment, else
     ControllerRevisions."""
-    keepers = by_name("replicasets" if obj.DESCRIPTOR.name == "Deployment" else "controllerrevisions")
-    listed = await list_all(client, keepers, obj.metadata.namespace, selector_text(obj))
-    mine = [each for each in listed if any(o.uid == obj.metadata.uid for o in each.metadata.ownerReferences)]
-    return {revision_of(each): each for each in mine if revision_of(each)}
+    revision_kind = by_name("replicasets" if obj.DESCRIPTOR.name == "Deployment" else "controllerrevisions")
+    candidates = await list_all(client, revision_kind, obj.metadata.namespace, selector_text(obj))
+    owned = [
+        revision for revision in candidates if any(o.uid == obj.metadata.uid for o in revision.metadata.ownerReferences)
+    ]
+    return {revision_of(revision): revision for revision in owned if revision_of(revision)}
 
 
 @cluster_command()
@@ -272,7 +274,7 @@ def _list(name: str, revisions: dict[int, Any]) -> None:
 
 @cluster_command()
 @cli.argument("words", nargs=-1, metavar="TYPE NAME")
-@_changing
+@_write_options
 @cli.option("--to-revision", type=int, default=0, metavar="N", help="Revision to return to; default the previous one.")
 async def undo(
     context: Context,
@@ -283,12 +285,12 @@ async def undo(
     output_format: str,
     **which: Any,
 ) -> None:
-    """Go back to an earlier template."""
+    """Roll back to an earlier revision."""
 
-    async def one(pair: tuple[Kind, Any]) -> tuple[Any, str]:
+    async def undo_one(pair: tuple[Kind, Any]) -> tuple[Any, str]:
         return await _undo(client, *pair, to_revision, dry_run)
 
-    await write_each(await _objects(context, client, words, TEMPLATED, **which), one, output_format, dry_run)
+    await write_each(await _objects(context, client, words, TEMPLATED, **which), undo_one, output_format, dry_run)
 
 
 async def _undo(client: Client, kind: Kind, obj: Any, to_revision: int, dry_run: str) -> tuple[Any, str]:
@@ -310,17 +312,17 @@ async def _undo(client: Client, kind: Kind, obj: Any, to_revision: int, dry_run:
     return await client.patch(kind.message, name, patch, namespace, "json", dry_run=is_dry), "rolled back"
 
 
-def _target(kind: Kind, revisions: dict[int, Any], wanted: int) -> Any:
-    if wanted:
-        if wanted not in revisions:
-            raise CtlError(f"unable to find specified revision {wanted} in history")
-        return revisions[wanted]
+def _target(kind: Kind, revisions: dict[int, Any], number: int) -> Any:
+    if number:
+        if number not in revisions:
+            raise CtlError(f"unable to find specified revision {number} in history")
+        return revisions[number]
     if len(revisions) < 2:
         raise CtlError(f"no rollout history found for {kind.singular}")
     return revisions[sorted(revisions)[-2]]
 
 
 rollout = cli.Group(
-    "Follow, restart, hold and undo rollouts.",
-    {each.name: each for each in (status, restart, pause, resume, history, undo)},
+    "Watch, restart, pause and undo rollouts.",
+    {command.name: command for command in (status, restart, pause, resume, history, undo)},
 )

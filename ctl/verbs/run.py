@@ -36,7 +36,7 @@ def overriding(function: Any) -> Any:
     "--command",
     "as_command",
     is_flag=True,
-    help="Use the arguments as the command, in place of the image's entrypoint.",
+    help="Use the arguments as the command, instead of the image's entrypoint.",
 )
 @cli.option("--image-pull-policy", "pull_policy", type=cli.choice("Always", "IfNotPresent", "Never"))
 @cli.option("-i", "--stdin", "interactive", is_flag=True, help="Keep stdin open, and attach to the container.")
@@ -45,9 +45,9 @@ def overriding(function: Any) -> Any:
 @cli.option("--rm", "remove", is_flag=True, help="With -i: delete the pod afterwards, and exit with its code.")
 @cli.option("--attach/--no-attach", default=None, help="Attach to the container when it runs (default with -i).")
 @cli.option("--annotations", multiple=True, metavar="KEY=VALUE", help="Annotation of the object; repeatable.")
-@cli.option("--privileged", is_flag=True, help="Let the container do everything that root may do on the node.")
-@cli.option("--expose", "exposes", is_flag=True, help="Create a service for --port, too.")
-@cli.option("-q", "--quiet", is_flag=True, help="Print only what the container prints.")
+@cli.option("--privileged", is_flag=True, help="Run the container in privileged mode.")
+@cli.option("--expose", "exposes", is_flag=True, help="Also create a service for --port.")
+@cli.option("-q", "--quiet", is_flag=True, help="Print only the container's output.")
 @saving
 @dry_run
 @output()
@@ -77,8 +77,8 @@ def run(
     quiet: bool,
     saves: bool,
 ) -> None:
-    """Run IMAGE as a ReplicationController, which keeps --replicas pods alive; with --restart=Never or OnFailure, or
-    with -i, as one pod. Words after -- are the container's arguments."""
+    """Run IMAGE as a ReplicationController with --replicas pods, or as a single pod with --restart=Never, OnFailure or
+    -i. Arguments after -- are passed to the container."""
     attaches = interactive if attach is None else attach
     single = restart != "Always" or interactive or tty or attaches
     check_name(name, "pod" if single else "replicationcontroller")
@@ -91,20 +91,20 @@ def run(
         raise CtlError("--port must be set when exposing a service")
     if remove and not attaches:
         raise CtlError("--rm should only be used for attached containers")
-    marks = parse_pairs(labels, "--labels")
+    pod_labels = parse_pairs(labels, "--labels")
     if single and replicas != 1:
-        raise CtlError("--replicas needs --restart=Always and no terminal: one pod is what those make")
+        raise CtlError("--replicas needs --restart=Always and no terminal: otherwise a single pod is created")
     obj: Any = (
-        pod(name, main_container, restart, marks)
+        pod(name, main_container, restart, pod_labels)
         if single
-        else replication_controller(name, main_container, replicas, marks)
+        else replication_controller(name, main_container, replicas, pod_labels)
     )
     obj.metadata.annotations.update(parse_pairs(annotations, "--annotations"))
     if overrides:
         obj = patched(obj, overrides, override_type)
     if exposes:
-        exposed = service(obj, name, labels=marks)
-        if not marks:
+        exposed = service(obj, name, labels=pod_labels)
+        if not pod_labels:
             exposed.metadata.labels.clear()
         create_objects(context, [exposed], dry_run, output_format, saves)
     if attaches and dry_run == "none":

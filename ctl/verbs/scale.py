@@ -16,7 +16,7 @@ from ctl.verbs.targets import Target, find_targets, selection
 from ctl.verbs.writing import write_each
 
 PAUSE_S = 0.2
-"""How often ``--timeout`` looks."""
+"""The polling interval for ``--timeout``."""
 
 
 @cluster_command()
@@ -30,7 +30,7 @@ PAUSE_S = 0.2
     metavar="N",
     help="Scale only if this is the current number of replicas.",
 )
-@cli.option("--timeout", default="0s", metavar="DURATION", help="Wait until that many replicas run, at most so long.")
+@cli.option("--timeout", default="0s", metavar="DURATION", help="Maximum time to wait for the replicas; 0: no wait.")
 @expected_version
 @dry_run
 @output()
@@ -57,7 +57,7 @@ async def scale(
         if "scale" not in target.kind.subresources:
             raise CtlError(f"a {target.kind.singular} cannot be scaled")
 
-    async def one(target: Target) -> tuple[Any, str]:
+    async def scale_one(target: Target) -> tuple[Any, str]:
         if dry_run != "client":
             await _scale(client, target, replicas, current_replicas, version, dry_run == "server")
             await _wait(client, target, replicas, seconds if dry_run == "none" else 0)
@@ -66,7 +66,7 @@ async def scale(
             return await client.get(kind.message, target.name, target.namespace), "scaled"
         return kind.message(metadata={"name": target.name}), "scaled"
 
-    await write_each(targets, one, output_format, dry_run)
+    await write_each(targets, scale_one, output_format, dry_run)
 
 
 async def _scale(client: Client, target: Target, replicas: int, current: int, version: str, is_dry: bool) -> None:
@@ -86,11 +86,11 @@ async def _scale(client: Client, target: Target, replicas: int, current: int, ve
 
 async def _wait(client: Client, target: Target, replicas: int, timeout_s: float) -> None:
     """Return when the workload has that many replicas. Raises CtlError after ``timeout_s`` (0: does not wait)."""
-    ends_at = time.monotonic() + timeout_s
+    deadline = time.monotonic() + timeout_s
     while timeout_s:
         scale = await client.get_scale(target.kind.message, target.name, target.namespace)
         if scale.status.replicas == scale.spec.replicas or scale.spec.replicas != replicas:
             return
-        if time.monotonic() > ends_at:
+        if time.monotonic() > deadline:
             raise CtlError("timed out waiting for the condition")
         time.sleep(PAUSE_S)  # noqa: ASYNC251 - there is no event loop

@@ -31,7 +31,7 @@ def pod_spec_of(obj: Any) -> core.PodSpec:
     if hasattr(spec, "template") and hasattr(spec.template, "spec"):
         spec = spec.template.spec
     if not hasattr(spec, "initContainers"):
-        raise CtlError(f"{obj.metadata.name} has no containers: name a pod or what makes pods")
+        raise CtlError(f"{obj.metadata.name} has no containers: specify a pod or a workload")
     return spec
 
 
@@ -43,7 +43,7 @@ def containers_of(obj: Any) -> Containers:
 
 def chosen(containers: Containers, name: str) -> Containers:
     """The containers named ``name``; ``*`` means all. Raises CtlError."""
-    matches = [each for each in containers if name in ("*", each.name)]
+    matches = [container for container in containers if name in ("*", container.name)]
     if not matches:
         raise CtlError(f'unable to find container named "{name}"; there are: {", ".join(c.name for c in containers)}')
     return matches
@@ -70,18 +70,18 @@ async def _each(
         refuse_with("--local", {"TYPE or NAME": words})
         return await write_local(edit, done, output_format, **which)
 
-    async def one(target: Target) -> tuple[Any, str]:
+    async def update_one(target: Target) -> tuple[Any, str]:
         obj, changed = await update(client, target.kind, target.name, target.namespace, edit, dry_run)
         return obj, done if changed else ""
 
-    await write_each(await find_targets(context, client, words, **which), one, output_format, dry_run)
+    await write_each(await find_targets(context, client, words, **which), update_one, output_format, dry_run)
 
 
 @cluster_command("image")
 @cli.argument("words", nargs=-1, metavar="TYPE/NAME... CONTAINER=IMAGE...")
 @targeted
 async def image(context: Context, client: Client, words: Sequence[str], **how: Any) -> None:
-    """Change images: 'ctl set image deployment/web web=web:v2'; '*=web:v2' is every container."""
+    """Update container images: 'ctl set image deployment/web web=web:v2'; '*=web:v2' updates all containers."""
     objects, changes = split_changes(words, has_files=bool(how["files"]))
     if unset := [name for name, value in changes.items() if not value]:
         raise CtlError(f'"{unset[0]}" needs an image: CONTAINER=IMAGE')
@@ -101,7 +101,7 @@ async def image(context: Context, client: Client, words: Sequence[str], **how: A
 @cli.option("--keys", default="", metavar="KEY,...", help="With --from: keys to take, comma-separated; default all.")
 @cli.option("--prefix", default="", metavar="TEXT", help="Prefix for the names of the variables that are set.")
 @cli.option("--list", "shows", is_flag=True, help="List the variables.")
-@cli.option("--resolve", is_flag=True, help="With --list: also the values that config maps and secrets have.")
+@cli.option("--resolve", is_flag=True, help="With --list: resolve references to config maps and secrets.")
 @cli.option("-e", "--env", "more", multiple=True, metavar="KEY=VALUE", help="Variable to set; repeatable.")
 @cli.option("--overwrite/--no-overwrite", default=True, help="Overwrite existing variables (default).")
 @targeted
@@ -129,18 +129,18 @@ async def env(
         return await _list_env(client, await find_targets(context, client, words, **which), name, resolve)
     objects, changes = split_changes(words, has_files=bool(how["files"]), may_be_none=bool(source or more))
     changes |= parse_pairs(more, "--env")
-    given = [core.EnvVar(name=prefix + key, value=value) for key, value in changes.items() if value is not None]
-    given += await _variables_from(context, client, source, keys, prefix) if source else []
-    gone = {key for key, value in changes.items() if value is None}
+    added = [core.EnvVar(name=prefix + key, value=value) for key, value in changes.items() if value is not None]
+    added += await _variables_from(context, client, source, keys, prefix) if source else []
+    removed = {key for key, value in changes.items() if value is None}
 
     def edit(obj: Any) -> None:
         for container in chosen(containers_of(obj), name):
             present = {variable.name for variable in container.env}
-            if not overwrite and (twice := [variable.name for variable in given if variable.name in present]):
-                raise CtlError(f"'{twice[0]}' already has a value, and --overwrite is false")
-            variables = {variable.name: variable for variable in (*container.env, *given)}
+            if not overwrite and (duplicates := [variable.name for variable in added if variable.name in present]):
+                raise CtlError(f"'{duplicates[0]}' already has a value, and --overwrite is false")
+            variables = {variable.name: variable for variable in (*container.env, *added)}
             container.ClearField("env")
-            container.env.extend(variable for key, variable in variables.items() if key not in gone)
+            container.env.extend(variable for key, variable in variables.items() if key not in removed)
 
     await _each(context, client, objects, edit, "env updated", **how)
 
@@ -151,13 +151,13 @@ async def _variables_from(context: Context, client: Client, source: str, keys: s
     field = {"ConfigMap": "configMapKeyRef", "Secret": "secretKeyRef"}.get(kind.native)
     if field is None:
         raise CtlError("unsupported resource specified in --from")
-    holder = await client.get(kind.message, name, namespace=context.current_namespace())
-    wanted, variables = keys.split(",") if keys else sorted(holder.data), []
-    for key in wanted:
-        called = re.sub(r"\W", "_", key, flags=re.ASCII).upper()
-        if called != key:
-            cli.echo(f"Warning: key {key} transferred to {called}", err=True)
-        variable = core.EnvVar(name=prefix + called)
+    obj = await client.get(kind.message, name, namespace=context.current_namespace())
+    selected, variables = keys.split(",") if keys else sorted(obj.data), []
+    for key in selected:
+        env_name = re.sub(r"\W", "_", key, flags=re.ASCII).upper()
+        if env_name != key:
+            cli.echo(f"Warning: key {key} transferred to {env_name}", err=True)
+        variable = core.EnvVar(name=prefix + env_name)
         reference = getattr(variable.valueFrom, field)
         reference.key, reference.localObjectReference.name = key, name
         variables.append(variable)
@@ -171,7 +171,7 @@ async def _list_env(client: Client, targets: Sequence[Target], name: str, resolv
             cli.echo(f"# {target.kind.kind} {target.name}, container {container.name}")
             for variable in container.env:
                 value = await _resolved(client, variable, target.namespace) if resolve else None
-                cli.echo(_described(variable) if value is None else f"{variable.name}={value}")
+                cli.echo(_describe_variable(variable) if value is None else f"{variable.name}={value}")
 
 
 async def _resolved(client: Client, variable: core.EnvVar, namespace: str) -> str | None:
@@ -186,12 +186,12 @@ async def _resolved(client: Client, variable: core.EnvVar, namespace: str) -> st
     return None
 
 
-def _described(variable: core.EnvVar) -> str:
+def _describe_variable(variable: core.EnvVar) -> str:
     """A variable in shell syntax, or a comment about the source of its value."""
     origin = variable.valueFrom
-    for what, reference in (("configmap", origin.configMapKeyRef), ("secret", origin.secretKeyRef)):
+    for source, reference in (("configmap", origin.configMapKeyRef), ("secret", origin.secretKeyRef)):
         if reference.key:
-            return f"# {variable.name} from {what} {reference.localObjectReference.name}, key {reference.key}"
+            return f"# {variable.name} from {source} {reference.localObjectReference.name}, key {reference.key}"
     if origin.fieldRef.fieldPath:
         return f"# {variable.name} from field path {origin.fieldRef.fieldPath}"
     if variable.HasField("valueFrom"):
@@ -221,11 +221,11 @@ async def resources(
     """Change limits and requests: 'ctl set resources deployment/web --limits=memory=512Mi'."""
     if not (limits or requests):
         raise CtlError("you must specify an update to requests or limits (in the form of --requests/--limits)")
-    wanted = {"limits": parse_pairs([limits], "--limits"), "requests": parse_pairs([requests], "--requests")}
+    updates = {"limits": parse_pairs([limits], "--limits"), "requests": parse_pairs([requests], "--requests")}
 
     def edit(obj: Any) -> None:
         for container in chosen(containers_of(obj), name):
-            for field, amounts in wanted.items():
+            for field, amounts in updates.items():
                 present = getattr(container.resources, field)
                 for resource, amount in amounts.items():
                     if amount == "0":
@@ -240,7 +240,7 @@ async def resources(
 @cli.argument("words", nargs=-1, metavar="TYPE/NAME... ACCOUNT")
 @targeted
 async def service_account(context: Context, client: Client, words: Sequence[str], **how: Any) -> None:
-    """Change the account that pods run as: 'ctl set serviceaccount deployment/web robot'."""
+    """Update the service account of pods: 'ctl set serviceaccount deployment/web robot'."""
     objects, account = _last(words, "a service account")
 
     def edit(obj: Any) -> None:
@@ -254,7 +254,7 @@ async def service_account(context: Context, client: Client, words: Sequence[str]
 @cli.argument("words", nargs=-1, metavar="service/NAME... KEY=VALUE,...")
 @targeted
 async def selector(context: Context, client: Client, words: Sequence[str], **how: Any) -> None:
-    """Change the pods that a service leads to: 'ctl set selector service/web app=web,tier=front'."""
+    """Update the selector of a service: 'ctl set selector service/web app=web,tier=front'."""
     objects, text = _last(words, "a selector")
     labels = parse_pairs(text.split(","), "selector")
 
@@ -283,14 +283,14 @@ async def subject(
     **how: Any,
 ) -> None:
     """Add subjects to a role binding: 'ctl set subject rolebinding/read --user=ann --group=staff'."""
-    given = subjects_of(users, groups, accounts)
-    if not given:
+    added = subjects_of(users, groups, accounts)
+    if not added:
         raise CtlError("you must specify at least one value of user, group or serviceaccount")
 
     def edit(obj: Any) -> None:
         if not hasattr(obj, "subjects"):
             raise CtlError("setting subject is only supported for RoleBinding/ClusterRoleBinding")
-        obj.subjects.extend(each for each in given if each not in obj.subjects)
+        obj.subjects.extend(item for item in added if item not in obj.subjects)
 
     await _each(context, client, words, edit, "subjects updated", **how)
 
@@ -302,7 +302,7 @@ def _last(words: Sequence[str], what: str) -> tuple[Sequence[str], str]:
 
 
 set_ = cli.Group(
-    "Change image, variables, resources or account of a workload, or the selector of a service.",
+    "Update the image, environment, resources or service account of a workload, or the selector of a service.",
     {
         "image": image,
         "env": env,

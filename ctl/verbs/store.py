@@ -18,7 +18,7 @@ TIMEOUT_S = 5.0
 
 
 def _run(context: Context, work: Work) -> None:
-    async def connected() -> None:
+    async def with_client() -> None:
         from raftstore.client import Client, errors
 
         endpoints, tls = context.store()
@@ -32,7 +32,7 @@ def _run(context: Context, work: Work) -> None:
         finally:
             await client.aclose()
 
-    asyncio.run(connected())
+    asyncio.run(with_client())
 
 
 def _unreachable(endpoints: list[str], err: Exception) -> str:
@@ -40,8 +40,8 @@ def _unreachable(endpoints: list[str], err: Exception) -> str:
     if reason.lower().endswith("deadline exceeded"):  # the wording depends on which side noticed first
         reason = "Deadline Exceeded"
     return (
-        f"the store does not answer at {', '.join(endpoints)} ({reason}): "
-        f"'ctl status' shows what runs, 'ctl up' starts what is missing, and --endpoints names another store"
+        f"the store does not respond at {', '.join(endpoints)} ({reason}): "
+        f"'ctl status' shows what is running, 'ctl up' starts what is missing, and --endpoints selects another store"
     )
 
 
@@ -61,8 +61,8 @@ def get(context: Context, key: str, prefix: bool, keys_only: bool, rev: int) -> 
 
     async def work(client: Any) -> None:
         start = key.encode()
-        answer = await client.range(start, _end_of(start, prefix), revision=rev, keys_only=keys_only)
-        for pair in answer.kvs:
+        response = await client.range(start, _end_of(start, prefix), revision=rev, keys_only=keys_only)
+        for pair in response.kvs:
             _print(pair.key)
             if not keys_only:
                 _print(pair.value)
@@ -87,12 +87,12 @@ def put(context: Context, key: str, value: str) -> None:
 @cli.argument("key")
 @cli.option("--prefix", is_flag=True, help="Select all keys with this prefix.")
 def delete(context: Context, key: str, prefix: bool) -> None:
-    """Delete keys; prints how many."""
+    """Delete keys, and print how many were deleted."""
 
     async def work(client: Any) -> None:
         start = key.encode()
-        answer = await client.delete_range(start, _end_of(start, prefix))
-        cli.echo(answer.deleted)
+        response = await client.delete_range(start, _end_of(start, prefix))
+        cli.echo(response.deleted)
 
     _run(context, work)
 
@@ -102,12 +102,12 @@ def delete(context: Context, key: str, prefix: bool) -> None:
 @cli.option("--prefix", is_flag=True, help="Select all keys with this prefix.")
 @cli.option("--rev", type=int, default=0, metavar="N", help="Watch from revision N on.")
 def watch(context: Context, key: str, prefix: bool, rev: int) -> None:
-    """Print changes as they come."""
+    """Watch keys and print their changes."""
 
     async def work(client: Any) -> None:
         start = key.encode()
-        async for answer in client.watch(start, _end_of(start, prefix), start_revision=rev):
-            for event in answer.events:
+        async for response in client.watch(start, _end_of(start, prefix), start_revision=rev):
+            for event in response.events:
                 cli.echo("DELETE" if event.type else "PUT")
                 _print(event.kv.key)
                 _print(event.kv.value)
@@ -117,19 +117,19 @@ def watch(context: Context, key: str, prefix: bool, rev: int) -> None:
 
 @cli.command()
 def status(context: Context) -> None:
-    """Show the member that answers: version, size, leader, term, index."""
+    """Show the status of the member that responds: version, size, leader, term and index."""
 
     async def work(client: Any) -> None:
-        answer = await client.status()
+        response = await client.status()
         row = (
             ",".join(context.store()[0]),
-            f"{answer.header.member_id:x}",
-            answer.version,
-            f"{answer.dbSize / (1 << 20):.1f}Mi",
-            str(answer.leader == answer.header.member_id).lower(),
-            str(answer.raftTerm),
-            str(answer.raftIndex),
-            str(answer.header.revision),
+            f"{response.header.member_id:x}",
+            response.version,
+            f"{response.dbSize / (1 << 20):.1f}Mi",
+            str(response.leader == response.header.member_id).lower(),
+            str(response.raftTerm),
+            str(response.raftIndex),
+            str(response.header.revision),
         )
         header = ("ENDPOINT", "ID", "VERSION", "DB SIZE", "IS LEADER", "RAFT TERM", "RAFT INDEX", "REVISION")
         cli.echo(render(header, [row]), nl=False)
@@ -148,5 +148,5 @@ def _print(data: bytes) -> None:
 
 store = cli.Group(
     "Read and write the store directly (etcd's API; see also 'ctl env' and etcdctl).",
-    {each.name: each for each in (get, put, delete, watch, status)} | {"snapshot": snapshot},
+    {command.name: command for command in (get, put, delete, watch, status)} | {"snapshot": snapshot},
 )

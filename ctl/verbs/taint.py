@@ -32,8 +32,8 @@ def parse_taint(word: str) -> tuple[core.Taint, bool]:
 def apply_taints(node: core.Node, changes: Sequence[tuple[core.Taint, bool]], overwrite: bool) -> str:
     """Change the node's taints in place; returns a word for what was done. Raises CtlError. Pure, except for
     ``node``."""
-    present = {(each.key, each.effect): each for each in node.spec.taints}
-    done = set()
+    present = {(existing.key, existing.effect): existing for existing in node.spec.taints}
+    outcomes = set()
     for taint, removes in changes:
         same = [key for key in present if key[0] == taint.key and taint.effect in ("", key[1])]
         if removes and not same:
@@ -45,13 +45,13 @@ def apply_taints(node: core.Node, changes: Sequence[tuple[core.Taint, bool]], ov
             del present[key]
         if not removes:
             present[taint.key, taint.effect] = taint
-        done.add("untainted" if removes else "modified" if same else "tainted")
+        outcomes.add("untainted" if removes else "modified" if same else "tainted")
     added = {(taint.key, taint.effect): taint for taint, removes in changes if not removes}
     keys = [key for key in added | present if key in present]  # new taints come first, as with kubectl
     taints = [core.Taint.FromString(present[key].SerializeToString()) for key in keys]
     del node.spec.taints[:]
     node.spec.taints.extend(taints)
-    return done.pop() if len(done) == 1 else "modified"
+    return outcomes.pop() if len(outcomes) == 1 else "modified"
 
 
 @cluster_command()
@@ -73,7 +73,7 @@ async def taint(
     output_format: str,
     validate: str | None,
 ) -> None:
-    """Keep pods off nodes: 'ctl taint nodes a gpu=yes:NoSchedule', 'ctl taint nodes a gpu-'."""
+    """Add or remove node taints: 'ctl taint nodes a gpu=yes:NoSchedule', 'ctl taint nodes a gpu-'."""
     kind = by_name("nodes")
     if words[0] not in (kind.plural, kind.singular, *kind.short_names):
         raise CtlError(f"invalid resource type {words[0]}, only node types are supported")
@@ -82,7 +82,7 @@ async def taint(
     if not changes:
         raise CtlError("at least one taint update is required: KEY=VALUE:EFFECT sets, KEY- removes")
     if bool(names) == bool(selector or everything):
-        raise CtlError("name the nodes, or use -l or --all")
+        raise CtlError("specify node names, or use -l or --all")
     if selector and everything:
         raise CtlError("--selector cannot be used with --all")
     if not names:
@@ -93,8 +93,8 @@ async def taint(
         nonlocal done
         done = apply_taints(node, changes, overwrite)
 
-    async def one(name: str) -> tuple[Any, str]:
+    async def update_node(name: str) -> tuple[Any, str]:
         node, _ = await update(client, kind, name, "", edit, dry_run)
         return node, done
 
-    await write_each(names, one, output_format, dry_run)
+    await write_each(names, update_node, output_format, dry_run)

@@ -59,10 +59,10 @@ async def find_targets(
                 raise CtlError("a resource cannot be retrieved by name across all namespaces")
             targets += [Target(request.kind, name, namespace) for name in request.names]
         elif selector or field_selector or everything:
-            listed = await list_all(client, request.kind, namespace, selector, field_selector)
-            targets += [Target(request.kind, obj.metadata.name, obj.metadata.namespace) for obj in listed]
+            objects = await list_all(client, request.kind, namespace, selector, field_selector)
+            targets += [Target(request.kind, obj.metadata.name, obj.metadata.namespace) for obj in objects]
         else:
-            raise CtlError("resource(s) were provided, but no name was specified: name objects, or use -l or --all")
+            raise CtlError("resource(s) were provided, but no name was specified: add names, or use -l or --all")
     return targets
 
 

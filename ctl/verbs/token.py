@@ -1,4 +1,4 @@
-"""``ctl token``: the tokens with which other machines join the cluster."""
+"""``ctl token``: manages the tokens with which other hosts join the cluster."""
 
 import time
 from base64 import b64encode
@@ -20,9 +20,9 @@ from protos.k8s import core_v1_pb2 as core
 
 DAY_S = 86400.0
 SIGNED_S = 30.0
-"""How long to wait for the controllers, seconds. New ones lead when the lease of earlier ones has ended (15 s)."""
+"""How long to wait for the controllers, in seconds. New ones lead once the previous leader's lease expires (15 s)."""
 KEYS_S = 7200.0
-"""How long the cluster's keys wait for a new control plane, as with kubeadm."""
+"""How long the cluster's keys remain available to a new control plane, as with kubeadm."""
 
 
 @cluster_command()
@@ -37,41 +37,41 @@ KEYS_S = 7200.0
 @cli.option(
     "--control-plane",
     is_flag=True,
-    help="The other machine becomes a control plane, too. Whoever has the printed command can take over the cluster.",
+    help="Join the other host as a control plane. Anyone who has the printed command can take over the cluster.",
 )
 async def create(
     context: Context, client: Client, ttl: float | None, description: str, control_plane: bool = False
 ) -> None:
-    """Make a token, and print the command that joins another machine to this cluster."""
+    """Create a token, and print the command that joins another host to this cluster."""
     settings = read_settings(context.layout)
     if settings.joined:
-        raise CtlError(f"this machine is no control plane: make the token on the machine of {settings.joined}")
+        raise CtlError(f"this host is not a control plane: create the token on the host of {settings.joined}")
     if not settings.rest:
-        raise CtlError("machines join over Kubernetes' HTTP API, which is off: turn it on with 'ctl up --rest'")
+        raise CtlError("hosts join over the Kubernetes HTTP API, which is disabled: enable it with 'ctl up --rest'")
     if settings.node_ip.startswith("127."):
-        raise CtlError("this machine has no address that others can reach: connect it to a network, then 'ctl up'")
+        raise CtlError("this host has no address that others can reach: connect it to a network, then run 'ctl up'")
     ca = (context.layout.pki / "ca.crt").read_bytes()
     servers = _api_servers(context, settings) if settings.members else ""
-    for wanted in objects(settings, b64encode(ca).decode(), servers):
-        await _ensure(client, wanted)
+    for obj in objects(settings, b64encode(ca).decode(), servers):
+        await _ensure(client, obj)
     token = jointokens.make()
     if ttl is None:
         ttl = KEYS_S if control_plane else DAY_S
-    end = int(time.time() + ttl) if ttl else None
-    stored = await client.create(jointokens.to_secret(token, end, description))
+    expiry = int(time.time() + ttl) if ttl else None
+    stored = await client.create(jointokens.to_secret(token, expiry, description))
     address = settings.at(settings.node_ip, "rest")
-    words = f"ctl join {address} --token {token} --ca-hash {jointokens.hash_of_ca(ca)}"
+    command = f"ctl join {address} --token {token} --ca-hash {jointokens.hash_of_ca(ca)}"
     if control_plane:
-        words += f" --control-plane --certificate-key {await _send_keys(context, client, settings, token, stored)}"
+        command += f" --control-plane --certificate-key {await _send_keys(context, client, settings, token, stored)}"
     if not await _is_signed(client, token):
-        cli.echo("no controller has signed the token yet: if 'ctl join' does not know it, see 'ctl status'", err=True)
-    cli.echo(words)
+        cli.echo("no controller has signed the token yet: if 'ctl join' rejects it, see 'ctl status'", err=True)
+    cli.echo(command)
 
 
 async def _is_signed(client: Client, token: jointokens.Token) -> bool:
     """Wait for the signature by which ``ctl join`` recognizes the cluster. Controllers need a moment to start."""
-    end = time.monotonic() + SIGNED_S
-    while time.monotonic() < end:
+    deadline = time.monotonic() + SIGNED_S
+    while time.monotonic() < deadline:
         info = await client.get(core.ConfigMap, jointokens.INFO, jointokens.INFO_NAMESPACE)
         if jointokens.SIGNATURE + token.id in info.data:
             return True
@@ -96,20 +96,20 @@ async def _send_keys(
     names = members.named(members.known(layout, settings)).split(",")
     key = parcel.new_key()
     sealed = parcel.seal(parcel.Parcel(parcel.read_files(layout), names, parcel.shared(settings)), key)
-    for wanted in parcel.objects(sealed, token, stored):
-        await client.create(wanted)
+    for obj in parcel.objects(sealed, token, stored):
+        await client.create(obj)
     return key
 
 
-async def _ensure(client: Client, wanted: Any) -> None:
-    """Create an object, or bring it up to date."""
+async def _ensure(client: Client, desired: Any) -> None:
+    """Create or update an object."""
     try:
-        await client.create(wanted)
+        await client.create(desired)
     except errors.AlreadyExists:
-        current = await client.get(type(wanted), wanted.metadata.name, namespace=wanted.metadata.namespace)
+        current = await client.get(type(desired), desired.metadata.name, namespace=desired.metadata.namespace)
         changed = meta.copy_of(current)
-        if isinstance(wanted, core.ConfigMap):
-            changed.data.update(wanted.data)
+        if isinstance(desired, core.ConfigMap):
+            changed.data.update(desired.data)
         if changed != current:
             await client.update(changed)
 
@@ -121,16 +121,18 @@ async def list_(context: Context, client: Client) -> None:
     now, rows = time.time(), []
     for secret in page.items:
         if token := jointokens.token_of(secret, "authentication", now):
-            end = jointokens.expires_at(secret)
-            left = "forever" if end is None else human_duration(end - now)
-            rows.append((str(token), left, secret.data["description"].decode() if "description" in secret.data else ""))
+            expiry = jointokens.expires_at(secret)
+            remaining = "forever" if expiry is None else human_duration(expiry - now)
+            rows.append(
+                (str(token), remaining, secret.data["description"].decode() if "description" in secret.data else "")
+            )
     cli.echo(render(("TOKEN", "VALID FOR", "DESCRIPTION"), rows), nl=False)
 
 
 @cluster_command()
 @cli.argument("tokens", nargs=-1, required=True)
 async def delete(context: Context, client: Client, tokens: Sequence[str]) -> None:
-    """Delete tokens, given whole or by the part before the dot. Machines that have joined stay."""
+    """Delete tokens, specified in full or by the ID before the dot. Hosts that have joined are not affected."""
     for text in tokens:
         id_ = text.partition(".")[0]
         await client.delete(core.Secret, jointokens.PREFIX + id_, jointokens.NAMESPACE)
@@ -138,6 +140,6 @@ async def delete(context: Context, client: Client, tokens: Sequence[str]) -> Non
 
 
 token = cli.Group(
-    "Make, list and delete the tokens with which other machines join the cluster.",
+    "Create, list and delete the tokens with which other hosts join the cluster.",
     {"create": create, "list": list_, "delete": delete},
 )

@@ -44,8 +44,8 @@ no_headers = cli.option("--no-headers", is_flag=True, help="Do not print column 
 selector = cli.option("-l", "--selector", "labels", default="", metavar="LABELS", help="Label selector.")
 
 
-async def _listed(call: "Awaitable[Page[Any]]") -> list[Any]:
-    """The objects of a list. Raises CtlError if the cluster has no server for metrics."""
+async def _list_metrics(call: "Awaitable[Page[Any]]") -> list[Any]:
+    """The items of a list call. Raises CtlError if the cluster has no metrics API."""
     try:
         return (await call).items
     except NotFound:
@@ -79,13 +79,13 @@ async def pods(
     sort_by: str | None,
     no_headers: bool,
 ) -> None:
-    """Usage of pods."""
+    """Display the CPU and memory usage of pods."""
     namespace = "" if all_namespaces else context.current_namespace()
     if name:
         refuse_with("a name", {"--selector": labels, "--field-selector": fields, "--all-namespaces": all_namespaces})
         metrics = [await client.get(PodMetrics, name, namespace=namespace)]
     else:
-        metrics = await _listed(client.list(PodMetrics, namespace, label_selector=labels, field_selector=fields))
+        metrics = await _list_metrics(client.list(PodMetrics, namespace, label_selector=labels, field_selector=fields))
     if not metrics:
         cli.echo("No resources found" + ("" if all_namespaces else f" in {namespace} namespace."), err=True)
         return
@@ -94,18 +94,18 @@ async def pods(
     names = ("NAMESPACE", "POD" if containers else "NAME", *(["NAME"] if containers else []))[first:]
     cells = [(*key[first:], *used.cells()) for key, used in ordered(rows, sort_by)]
     if sums:
-        whole = Usage(sum(used.cpu for _, used in rows), sum(used.memory for _, used in rows))
+        total = Usage(sum(used.cpu for _, used in rows), sum(used.memory for _, used in rows))
         blank = [""] * len(names)
-        cells += [(*blank, "________", "________"), (*blank, *whole.cells())]
+        cells += [(*blank, "________", "________"), (*blank, *total.cells())]
     _show((*names, "CPU(cores)", "MEMORY(bytes)"), cells, no_headers)
 
 
 def _rows(pod: PodMetrics, by_container: bool) -> list[Row]:
     key = (pod.metadata.namespace, pod.metadata.name)
-    used = {each.name: Usage.of(each.usage) for each in pod.containers}
+    used = {container.name: Usage.of(container.usage) for container in pod.containers}
     if by_container:
         return [((*key, name), usage) for name, usage in used.items()]
-    return [(key, Usage(sum(each.cpu for each in used.values()), sum(each.memory for each in used.values())))]
+    return [(key, Usage(sum(usage.cpu for usage in used.values()), sum(usage.memory for usage in used.values())))]
 
 
 @cluster_command()
@@ -113,25 +113,27 @@ def _rows(pod: PodMetrics, by_container: bool) -> list[Row]:
 @selector
 @sort_by
 @no_headers
-@cli.option("--show-capacity", "whole", is_flag=True, help="In percent of the whole node, not of what pods may use.")
+@cli.option("--show-capacity", "whole", is_flag=True, help="Show percentages of capacity instead of allocatable.")
 async def nodes(
     context: Context, client: Client, name: str, labels: str, sort_by: str | None, no_headers: bool, whole: bool
 ) -> None:
-    """Usage of nodes, also in percent of the resources that pods may use."""
+    """Display the CPU and memory usage of nodes, also as a percentage of allocatable."""
     if name:
         refuse_with("a name", {"--selector": labels})
         metrics = [await client.get(NodeMetrics, name)]
     else:
-        metrics = await _listed(client.list(NodeMetrics, label_selector=labels))
+        metrics = await _list_metrics(client.list(NodeMetrics, label_selector=labels))
     if not metrics:
         raise CtlError("metrics not available yet")
     nodes = (await client.list(core.Node)).items
-    sizes = {each.metadata.name: each.status.capacity if whole else each.status.allocatable for each in nodes}
+    sizes = {node.metadata.name: node.status.capacity if whole else node.status.allocatable for node in nodes}
     cells = []
-    for (node,), used in ordered([((each.metadata.name,), Usage.of(each.usage)) for each in metrics], sort_by):
-        has = Usage.of(sizes[node])
+    for (node,), used in ordered([((item.metadata.name,), Usage.of(item.usage)) for item in metrics], sort_by):
+        available = Usage.of(sizes[node])
         cpu, memory = used.cells()
-        cells.append((node, cpu, f"{used.cpu * 100 // has.cpu}%", memory, f"{used.memory * 100 // has.memory}%"))
+        cells.append(
+            (node, cpu, f"{used.cpu * 100 // available.cpu}%", memory, f"{used.memory * 100 // available.memory}%")
+        )
     columns = ("NAME", "CPU(cores)", "CPU(%)", "MEMORY(bytes)", "MEMORY(%)")
     _show(columns, cells, no_headers)
 
@@ -142,7 +144,7 @@ def _show(columns: Sequence[str], cells: Sequence[Sequence[str]], no_headers: bo
 
 
 top = cli.Group(
-    "Show CPU and memory in use, as the nodes measure it.",
+    "Display CPU and memory usage, as measured by the nodes.",
     {"pods": pods, "nodes": nodes},
     aliases={"pod": "pods", "po": "pods", "node": "nodes", "no": "nodes"},
 )

@@ -1,4 +1,4 @@
-"""``ctl trace``: one time line of what all services did for a pod, from the command to its first request."""
+"""``ctl trace``: a timeline of what all components did for a pod, from the command to its first request."""
 
 import json
 import os
@@ -25,9 +25,9 @@ POST_S = 5.0
 @cli.argument("words", nargs=-1, required=True, metavar="TYPE/NAME")
 @cli.option("-o", "--output", "output_format", type=cli.choice("json", "otlp"), default="", help="One of: json|otlp.")
 async def trace(context: Context, client: Client, words: Sequence[str], output_format: str) -> None:
-    """Show what happened for a pod, and how long it took: 'ctl trace pod/web-1'. It may be gone already.
+    """Show the timeline of a pod, even if it was deleted: 'ctl trace pod/web-1'.
 
-    Of a workload, it shows the newest pod. With $OTEL_EXPORTER_OTLP_ENDPOINT, the trace also goes to that collector.
+    For a workload, the newest pod is shown. With $OTEL_EXPORTER_OTLP_ENDPOINT, the trace is also sent to a collector.
     """
     response = await client.trace(pb.TraceRequest(object=reference(context, words)))
     if output_format == "json":
@@ -39,26 +39,26 @@ async def trace(context: Context, client: Client, words: Sequence[str], output_f
     else:
         cli.echo(render(("START", "TOOK", "", "SERVICE", "WHAT"), list(rows(response.spans))), nl=False)
         for text in response.missing:
-            cli.echo(f"not asked: {text}", err=True)
+            cli.echo(f"not queried: {text}", err=True)
     if endpoint := os.environ.get(ENDPOINT):
         _send(endpoint, response)
 
 
 def rows(spans: Sequence[pb.Span]) -> Iterator[tuple[str, ...]]:
-    """The lines of the table. The bars show when and how long, up to the last span of the start."""
-    whole = max((span.offset_seconds + span.seconds for span in spans), default=0.0) or 1.0
+    """The rows of the table. The bars show start and duration, scaled to the end of the last span."""
+    total = max((span.offset_seconds + span.seconds for span in spans), default=0.0) or 1.0
     for span in spans:
-        begin = min(int(span.offset_seconds / whole * WIDTH), WIDTH - 1)
-        length = max(round(span.seconds / whole * WIDTH), 1)
+        begin = min(int(span.offset_seconds / total * WIDTH), WIDTH - 1)
+        length = max(round(span.seconds / total * WIDTH), 1)
         bar = " " * begin + ("█" if span.seconds else "·") * min(length, WIDTH - begin)
         detail = f" ({span.detail})" if span.detail else ""
-        what = f"{span.name}{detail}{' FAILED' if span.is_error else ''}"
+        label = f"{span.name}{detail}{' FAILED' if span.is_error else ''}"
         yield (
             took(span.offset_seconds),
             took(span.seconds) if span.seconds else "",
             bar.ljust(WIDTH),
             span.service,
-            what,
+            label,
         )
 
 
@@ -75,11 +75,11 @@ def _send(endpoint: str, response: pb.TraceResponse) -> None:
     from knarr.proxies import open_url
 
     if not endpoint.startswith(("http://", "https://")):
-        raise CtlError(f"${ENDPOINT} is {endpoint!r}, and no URL such as http://localhost:4318")
+        raise CtlError(f"${ENDPOINT} is {endpoint!r}, which is not a URL such as http://localhost:4318")
     url = f"{endpoint.rstrip('/')}{PATH}"
     body = json.dumps(request_of(response)).encode()
     try:
         with open_url(Request(url, body, {"Content-Type": "application/json"}), POST_S):
             cli.echo(f"sent to {url} as trace {response.trace_id}", err=True)
     except (URLError, OSError) as err:
-        raise CtlError(f"the collector of ${ENDPOINT} does not take the trace: {getattr(err, 'reason', err)}") from err
+        raise CtlError(f"cannot send the trace to the collector of ${ENDPOINT}: {getattr(err, 'reason', err)}") from err

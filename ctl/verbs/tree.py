@@ -15,14 +15,14 @@ from protos.knarr import insight_pb2 as pb
 @cli.argument("words", nargs=-1, required=True, metavar="TYPE/NAME")
 @cli.option("-o", "--output", "output_format", type=cli.choice("json"), default="", help="One of: json.")
 async def tree(context: Context, client: Client, words: Sequence[str], output_format: str) -> None:
-    """Show what belongs together: 'ctl tree deployment/web' its pods, 'ctl tree ingress/shop' the way to them."""
-    wanted = reference(context, words)
+    """Show what an object owns or routes to: 'ctl tree deployment/web', 'ctl tree ingress/shop'."""
+    ref = reference(context, words)
     if client.is_http:
         from ctl.objects import explaining
 
-        response = await explaining.tree(client, wanted)
+        response = await explaining.tree(client, ref)
     else:
-        response = await client.tree(pb.TreeRequest(object=wanted))
+        response = await client.tree(pb.TreeRequest(object=ref))
     if output_format:
         from google.protobuf.json_format import MessageToDict
 
@@ -31,11 +31,13 @@ async def tree(context: Context, client: Client, words: Sequence[str], output_fo
         cli.echo(line)
 
 
-def render(branch: pb.Branch, own: str = "", below: str = "") -> Iterator[str]:
-    """The lines of a branch. ``own`` is drawn before its name, ``below`` before its children."""
+def render(branch: pb.Branch, prefix: str = "", child_prefix: str = "") -> Iterator[str]:
+    """The lines of a branch. ``prefix`` is drawn before its name, ``child_prefix`` before its children."""
     relation = f"{branch.relation} " if branch.relation not in ("", "owns") else ""
     state = f"  {'✗ ' if branch.is_problem else ''}{branch.state}" if branch.state else ""
-    yield f"{own}{relation}{branch.object.kind} {branch.object.name}{state}"
+    yield f"{prefix}{relation}{branch.object.kind} {branch.object.name}{state}"
     for number, child in enumerate(branch.children, 1):
         is_last = number == len(branch.children)
-        yield from render(child, below + ("└─ " if is_last else "├─ "), below + ("   " if is_last else "│  "))
+        yield from render(
+            child, child_prefix + ("└─ " if is_last else "├─ "), child_prefix + ("   " if is_last else "│  ")
+        )

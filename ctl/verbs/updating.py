@@ -1,4 +1,4 @@
-"""Changes an object: reads, edits and writes it, and repeats this if somebody else wrote meanwhile."""
+"""Updates an object with read-modify-write, and retries on a conflict."""
 
 from collections.abc import Callable
 from typing import Any
@@ -18,12 +18,12 @@ async def update(
     """
     for last in (*[False] * (TRIES - 1), True):
         obj = await client.get(kind.message, name, namespace=namespace if kind.namespaced else "")
-        wanted = type(obj).FromString(obj.SerializeToString())
-        edit(wanted)
-        if wanted == obj or dry_run == "client":
-            return wanted, wanted != obj
+        desired = type(obj).FromString(obj.SerializeToString())
+        edit(desired)
+        if desired == obj or dry_run == "client":
+            return desired, desired != obj
         try:
-            return await client.update(wanted, dry_run=dry_run == "server"), True
+            return await client.update(desired, dry_run=dry_run == "server"), True
         except errors.Conflict:
             if last:
                 raise

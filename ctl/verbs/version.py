@@ -10,33 +10,33 @@ from ctl.parsing import cli
 @cli.option("--client", "client_only", is_flag=True, help="Print only the version of ctl.")
 @cli.option("-o", "--output", "output_format", type=cli.choice("json", "yaml"), help="Output format.")
 def version(context: Context, client_only: bool, output_format: str | None) -> None:
-    """Print versions."""
+    """Print the client and server versions."""
     from knarr.release import release
 
-    client, answer = f"v{release()}", None
+    client, response = f"v{release()}", None
     if not output_format:
         cli.echo(f"Client Version: {client}")
     try:
-        answer = None if client_only else _ask(context)
-    finally:  # also if the server does not answer, like kubectl
+        response = None if client_only else _server_version(context)
+    finally:  # even if the server does not respond, like kubectl
         if output_format:
-            _print(document(client, answer), output_format)
-    if answer is not None and not output_format:
-        cli.echo(f"Server Version: v{answer.version.removeprefix('v')}")
-        cli.echo(f"Kubernetes API: {answer.kubernetes}")
+            _print(document(client, response), output_format)
+    if response is not None and not output_format:
+        cli.echo(f"Server Version: v{response.version.removeprefix('v')}")
+        cli.echo(f"Kubernetes API: {response.kubernetes}")
 
 
-def document(client: str, answer: Any) -> dict[str, dict[str, str]]:
+def document(client: str, response: Any) -> dict[str, dict[str, str]]:
     """Both versions with kubectl's field names. The server's is the version of the Kubernetes API, as over HTTP;
     knarr's own is in another field. Pure."""
-    said = {"clientVersion": _parts(client)}
-    if answer is not None:
-        said["serverVersion"] = {
-            **_parts(answer.kubernetes),
-            "gitVersion": f"{answer.kubernetes}.0+knarr",
-            "knarrVersion": f"v{answer.version.removeprefix('v')}",
+    versions = {"clientVersion": _parts(client)}
+    if response is not None:
+        versions["serverVersion"] = {
+            **_parts(response.kubernetes),
+            "gitVersion": f"{response.kubernetes}.0+knarr",
+            "knarrVersion": f"v{response.version.removeprefix('v')}",
         }
-    return said
+    return versions
 
 
 def _parts(version: str) -> dict[str, str]:
@@ -44,21 +44,21 @@ def _parts(version: str) -> dict[str, str]:
     return {"major": major, "minor": minor, "gitVersion": version}
 
 
-def _print(said: dict[str, dict[str, str]], output_format: str) -> None:
+def _print(versions: dict[str, dict[str, str]], output_format: str) -> None:
     if output_format == "yaml":
         from ctl.printing.output import to_yaml
 
-        return cli.echo(to_yaml(said), nl=False)
+        return cli.echo(to_yaml(versions), nl=False)
     import json
 
-    cli.echo(json.dumps(said, indent=2))
+    cli.echo(json.dumps(versions, indent=2))
 
 
-def _ask(context: Context) -> Any:
+def _server_version(context: Context) -> Any:
     from knarr.rpc.calls import finish
 
-    async def ask() -> Any:
+    async def request() -> Any:
         async with context.client(blocking=True) as client:
             return await client.version()
 
-    return finish(ask())
+    return finish(request())

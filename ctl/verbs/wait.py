@@ -1,4 +1,4 @@
-"""``ctl wait``: waits until a condition holds, a field has a value, or an object exists or is gone."""
+"""``ctl wait``: waits until a condition holds, a field has a value, or an object is created or deleted."""
 
 import asyncio
 import re
@@ -46,8 +46,8 @@ def parse_goal(text: str) -> Goal:
 def _condition(obj: Any, name: str, status: str) -> bool:
     conditions = (to_json(obj).get("status") or {}).get("conditions") or ()
     return any(
-        str(each.get("type")).lower() == name.lower() and str(each.get("status")).lower() == status.lower()
-        for each in conditions
+        str(condition.get("type")).lower() == name.lower() and str(condition.get("status")).lower() == status.lower()
+        for condition in conditions
     )
 
 
@@ -80,10 +80,10 @@ def _field(obj: Any, path: str, value: str | None) -> bool:
 async def wait(
     context: Context, client: Client, words: Sequence[str], goal_text: str, timeout: str, **which: Any
 ) -> None:
-    """Wait: 'ctl wait pod/x --for=condition=Ready', 'ctl wait rc/x --for=jsonpath={.status.readyReplicas}=3'.
+    """Wait for a condition on objects: 'ctl wait pod/x --for=condition=Ready'.
 
-    GOAL is condition=NAME[=VALUE], jsonpath={PATH}[=VALUE], create or delete. An object that does not exist yet is
-    waited for.
+    GOAL is condition=NAME[=VALUE], jsonpath={PATH}[=VALUE], create or delete, as in 'ctl wait rc/x
+    --for=jsonpath={.status.readyReplicas}=3'. If an object does not exist yet, the command waits for it.
     """
     goal, seconds = parse_goal(goal_text), parse_duration(timeout)
     targets = await find_targets(context, client, words, **which)
@@ -105,7 +105,7 @@ async def _wait(client: Client, target: Target, goal: Goal, timeout_s: float) ->
 
 
 async def until(client: Client, kind: Kind, name: str, namespace: str, goal: Goal, once: bool = False) -> None:
-    """Return when ``goal`` is reached. With ``once``, look only once, and raise TimeoutError if it is not."""
+    """Return when ``goal`` is reached. With ``once``, check only once, and raise TimeoutError if it is not."""
     fields = f"metadata.name={name}"
     while True:
         page = await client.list(kind.message, namespace or None, field_selector=fields)

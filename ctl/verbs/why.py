@@ -1,4 +1,4 @@
-"""``ctl why``: explains in words why an object is as it is, or why a request is refused."""
+"""``ctl why``: explains the state of an object, or why a request is denied."""
 
 import textwrap
 from collections.abc import Iterator, Sequence
@@ -20,7 +20,7 @@ from ctl.verbs.history import reference
 from protos.knarr import insight_pb2 as pb
 
 NAMED = (*WORKLOADS, "cronjobs", "services", "ingresses", "persistentvolumeclaims", "nodes")
-"""The kinds that a name alone may mean, after pods."""
+"""The kinds in which a bare name is looked up, after pods."""
 WIDTH_MAX = 100
 """Longer lines are hard to read."""
 
@@ -40,26 +40,26 @@ async def why(
     subresource: str,
     output_format: str,
 ) -> None:
-    """Explain why an object is as it is, and what to try next: 'ctl why pod/web-1', 'ctl why web'. It may be gone.
+    """Explain an object's state, even if it was deleted, and what to try next: 'ctl why pod/web-1', 'ctl why web'.
 
-    'ctl why' alone lists everything in the namespace that is not as wanted, the worst first, and 'ctl why pods' the
-    same of one kind. 'ctl why --as ann --verb delete pod/web-1' explains which role a user lacks.
+    'ctl why' alone lists everything in the namespace that needs attention, most severe first; 'ctl why pods' does so
+    for one kind. 'ctl why --as ann --verb delete pod/web-1' explains which role a user lacks.
     """
     if subresource and not verb:
-        raise CtlError("--subresource needs --verb, which says what you want to do")
+        raise CtlError("--subresource needs --verb, which specifies the action")
     if verb and not words:
-        raise CtlError(f"name a kind or an object, as in 'ctl why --verb {verb} pods'")
-    wanted = await _wanted(context, client, words, verb)
-    if all_namespaces and wanted.name:
-        raise CtlError("--all-namespaces is for lists: name the object's namespace with -n")
+        raise CtlError(f"specify a kind or an object, as in 'ctl why --verb {verb} pods'")
+    ref = await _wanted(context, client, words, verb)
+    if all_namespaces and ref.name:
+        raise CtlError("--all-namespaces is for lists: specify the object's namespace with -n")
     if all_namespaces:
-        wanted.namespace = ""
+        ref.namespace = ""
     if client.is_http and not verb:
         from ctl.objects import explaining
 
-        response = await explaining.why(client, wanted)
+        response = await explaining.why(client, ref)
     else:
-        response = await client.why(pb.WhyRequest(object=wanted, verb=verb, subresource=subresource))
+        response = await client.why(pb.WhyRequest(object=ref, verb=verb, subresource=subresource))
     if output_format:
         from google.protobuf.json_format import MessageToDict
 
@@ -85,12 +85,12 @@ async def _wanted(context: Context, client: Client, words: Sequence[str], verb: 
     except (CtlError, UnknownKind):
         if verb or missing_crd_hint(words[0]):
             raise
-        route = await _gateway_object_named(client, words[0], namespace)
-        return reference(context, [route] if route else ["pod", words[0]])  # the pod may be gone
+        route = await _find_gateway_object(client, words[0], namespace)
+        return reference(context, [route] if route else ["pod", words[0]])  # the pod may have been deleted
     return pb.ObjectRef(api_version=kind.api_version, kind=kind.kind, namespace=namespace if kind.namespaced else "")
 
 
-async def _gateway_object_named(client: Client, name: str, namespace: str) -> str:
+async def _find_gateway_object(client: Client, name: str, namespace: str) -> str:
     """``TYPE/NAME`` of the route or the Gateway with this name; "" if there is none."""
     from control.api.gateway import names
 
@@ -102,16 +102,16 @@ async def _gateway_object_named(client: Client, name: str, namespace: str) -> st
 
 
 def render(response: pb.WhyResponse, width: int, with_namespaces: bool = False) -> Iterator[str]:
-    """The lines of an explanation. The summary stays one line, so that it has the cause for those who read no more."""
+    """The lines of an explanation. The summary is not wrapped, so that the first line contains the cause."""
     yield response.summary
     names = [
-        f"{each.object.kind.lower()}/{each.object.name}"
-        + (f" -n {each.object.namespace}" if with_namespaces and each.object.namespace else "")
-        for each in response.problems
+        f"{problem.object.kind.lower()}/{problem.object.name}"
+        + (f" -n {problem.object.namespace}" if with_namespaces and problem.object.namespace else "")
+        for problem in response.problems
     ]
-    for name, each in zip(names, response.problems, strict=True):
-        text = each.summary.removeprefix(f"{each.object.kind} {each.object.name} ")
-        log = f" Its last line: {each.last_line}" if each.last_line not in text else ""
+    for name, problem in zip(names, response.problems, strict=True):
+        text = problem.summary.removeprefix(f"{problem.object.kind} {problem.object.name} ")
+        log = f" Its last line: {problem.last_line}" if problem.last_line not in text else ""
         yield f"{name:{max(map(len, names))}}   {text}{log}"
     if response.last_line not in response.summary:
         yield from _lines(pb.Reason(text=f"The last line of its log: {response.last_line}"), 0, width)
@@ -132,5 +132,5 @@ def _lines(reason: pb.Reason, depth: int, width: int) -> Iterator[str]:
     yield from textwrap.wrap(
         reason.text, width, initial_indent=f"{indent}- ", subsequent_indent=f"{indent}  ", break_on_hyphens=False
     )
-    for each in reason.because:
-        yield from _lines(each, depth + 1, width)
+    for cause in reason.because:
+        yield from _lines(cause, depth + 1, width)

@@ -1,4 +1,4 @@
-"""The output of commands that write several objects."""
+"""Runs a write for several objects, and prints the results."""
 
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from typing import Any
@@ -21,15 +21,15 @@ async def write_each(
     """
     parsed, written = parse_output(output_format), []
 
-    async def one(target: Any) -> None:
-        obj, done = await write(target)
+    async def write_one(target: Any) -> None:
+        obj, outcome = await write(target)
         written.append(obj)
         cli.echo(warnings_about(obj), nl=False, err=True)
-        if done and not parsed.form:
-            cli.echo(echo_objects(parsed, [obj], done, dry_run_note(dry_run)), nl=False)
+        if outcome and not parsed.form:
+            cli.echo(echo_objects(parsed, [obj], outcome, dry_run_note(dry_run)), nl=False)
 
     try:
-        await for_each(targets, one)
+        await for_each(targets, write_one)
     finally:
         if parsed.form and written:
             cli.echo(echo_objects(parsed, written, ""), nl=False, raw=True)
@@ -45,8 +45,8 @@ async def write_local(
     selectors = {"--selector": which.get("selector"), "--field-selector": which.get("field_selector")}
     refuse_with("--local", {**selectors, "--all-namespaces": which.get("all_namespaces")})
 
-    async def one(obj: Any) -> tuple[Any, str]:
+    async def edit_one(obj: Any) -> tuple[Any, str]:
         edit(obj)
         return obj, done
 
-    await write_each(read_objects(files, recursive), one, output_format, "none")
+    await write_each(read_objects(files, recursive), edit_one, output_format, "none")

@@ -18,7 +18,7 @@ from ctl.verbs.create.storing import create_objects
 @output()
 @validation
 @saving
-@cli.option("-l", "--selector", default="", metavar="LABELS", help="Only objects with these labels, such as app=web.")
+@cli.option("-l", "--selector", default="", metavar="LABELS", help="Label selector, such as app=web.")
 @cli.option("--raw", default="", metavar="PATH", help="Send the file to this path of Kubernetes' HTTP API.")
 def from_files(
     context: Context,

@@ -84,7 +84,7 @@ def role(name: str, verbs: Sequence[str], resources: Sequence[str], names: Seque
 def cluster_role(
     name: str, verbs: Sequence[str], resources: Sequence[str], names: Sequence[str], urls: Sequence[str]
 ) -> rbac.ClusterRole:
-    """Create a role for all namespaces, and for what has none."""
+    """Create a cluster role, which can apply to all namespaces and to cluster-scoped resources."""
     role = rbac.ClusterRole(metadata={"name": name})
     if resources or not urls:
         role.rules.extend(_rules(verbs, resources, names))
@@ -110,10 +110,10 @@ def _bind(
     binding: Any, roles: dict[str, str], users: Sequence[str], groups: Sequence[str], accounts: Sequence[str]
 ) -> Any:
     """Fill in a binding. ``roles`` has the given name for each kind of role; exactly one must be set."""
-    given = [(kind, name) for kind, name in roles.items() if name]
-    if len(given) != 1:
+    specified = [(kind, name) for kind, name in roles.items() if name]
+    if len(specified) != 1:
         raise CtlError(f"exactly one of {' and '.join('--' + kind.lower() for kind in roles)} must be specified")
-    binding.roleRef.apiGroup, (binding.roleRef.kind, binding.roleRef.name) = GROUP, given[0]
+    binding.roleRef.apiGroup, (binding.roleRef.kind, binding.roleRef.name) = GROUP, specified[0]
     binding.subjects.extend(subjects_of(users, groups, accounts))
     return binding
 
@@ -145,7 +145,7 @@ def role_binding(
     groups: Sequence[str],
     accounts: Sequence[str],
 ) -> rbac.RoleBinding:
-    """Give somebody a role in this namespace."""
+    """Grant a role to users, groups or service accounts in this namespace."""
     roles = {"ClusterRole": cluster_role_name, "Role": role_name}
     return _bind(rbac.RoleBinding(metadata={"name": name}), roles, users, groups, accounts)
 
@@ -159,6 +159,6 @@ def role_binding(
 def cluster_role_binding(
     name: str, cluster_role_name: str, users: Sequence[str], groups: Sequence[str], accounts: Sequence[str]
 ) -> rbac.ClusterRoleBinding:
-    """Give somebody a role everywhere."""
+    """Grant a cluster role to users, groups or service accounts, cluster-wide."""
     binding = rbac.ClusterRoleBinding(metadata={"name": name})
     return _bind(binding, {"ClusterRole": cluster_role_name}, users, groups, accounts)

@@ -85,7 +85,7 @@ def _files(texts: Sequence[str]) -> Iterable[tuple[str, bytes]]:
         if path.is_dir():
             if equals:
                 raise CtlError("cannot give a key name for a directory path")
-            yield from ((each.name, _content(each)) for each in sorted(path.iterdir()) if each.is_file())
+            yield from ((file.name, _content(file)) for file in sorted(path.iterdir()) if file.is_file())
         else:
             yield key if equals else path.name, _content(path)
 
@@ -100,9 +100,9 @@ def _lines(names: Sequence[str]) -> Iterable[tuple[str, bytes]]:
         for line in lines:
             key, equals, value = line.partition("=")
             if not ENV_NAME.fullmatch(key):
-                hint = ": leave the 'export' out" if key.startswith("export ") else ""
-                what = "letters, digits, '_', '-' or '.', of which no digit comes first"
-                raise CtlError(f'env file {name}: "{key}" is not a valid key name, which is made of {what}{hint}')
+                hint = ": remove the 'export'" if key.startswith("export ") else ""
+                rule = "letters, digits, '_', '-' or '.', and must not start with a digit"
+                raise CtlError(f'env file {name}: "{key}" is not a valid key name, which consists of {rule}{hint}')
             yield key, (value if equals else os.environ.get(key, "")).encode()
 
 

@@ -52,13 +52,15 @@ def _add(spec: networking.IngressSpec, text: str) -> None:
     if match is None:
         raise CtlError(f'rule "{text}" is not of the form HOST/PATH=SERVICE:PORT[,tls[=SECRET]]')
     host, path = match["host"], match["path"] or ""
-    rule = next((each for each in spec.rules if each.host == host), None) or spec.rules.add(host=host)
+    rule = next((existing for existing in spec.rules if existing.host == host), None) or spec.rules.add(host=host)
     kind = "Prefix" if path.endswith("*") else "Exact"
     entry = rule.ingressRuleValue.http.paths.add(path=path.removesuffix("*"), pathType=kind)
     _backend(entry.backend, match["service"], match["port"])
     if match["tls"]:
         secret = match["secret"] or ""
-        tls = next((each for each in spec.tls if each.secretName == secret), None) or spec.tls.add(secretName=secret)
+        tls = next((existing for existing in spec.tls if existing.secretName == secret), None) or spec.tls.add(
+            secretName=secret
+        )
         if host and host not in tls.hosts:
             tls.hosts.append(host)
 

@@ -23,7 +23,7 @@ DOCKER_HUB = "https://index.docker.io/v1/"
 def generic(
     name: str, literals: Sequence[str], files: Sequence[str], env_files: Sequence[str], type_: str
 ) -> core.Secret:
-    """Create a secret of literals and files: 'ctl create secret generic db --from-literal=password=...'."""
+    """Create a secret from literals and files: 'ctl create secret generic db --from-literal=password=...'."""
     return core.Secret(metadata={"name": name}, type=type_, data=entries(literals, files, env_files))
 
 
@@ -32,7 +32,7 @@ def generic(
 @cli.option("--cert", required=True, metavar="FILE", help="Certificate file, PEM.")
 @cli.option("--key", required=True, metavar="FILE", help="Private key file, PEM.")
 def tls(name: str, cert: str, key: str) -> core.Secret:
-    """Create a secret of a certificate and its key."""
+    """Create a TLS secret from a certificate and its key."""
     data = entries((), [f"tls.crt={cert}", f"tls.key={key}"], ())
     _check_pair(data["tls.crt"], data["tls.key"])
     return core.Secret(metadata={"name": name}, type="kubernetes.io/tls", data=data)
@@ -60,11 +60,9 @@ def _check_pair(cert: bytes, key: bytes) -> None:
 @cli.option("--docker-username", "username", default="", metavar="NAME")
 @cli.option("--docker-password", "password", default="", metavar="PASSWORD")
 @cli.option("--docker-email", "email", default="", metavar="ADDRESS")
-@cli.option(
-    "--from-file", "file", default="", metavar="FILE", help="Docker's config.json, in place of the other flags."
-)
+@cli.option("--from-file", "file", default="", metavar="FILE", help="Docker's config.json, instead of the other flags.")
 def docker_registry(name: str, server: str, username: str, password: str, email: str, file: str) -> core.Secret:
-    """Create a secret by which pods pull images: name it in their imagePullSecrets."""
+    """Create a secret for pulling images, to be listed in a pod's imagePullSecrets."""
     if file:
         config = entries((), [f"x={Path(file)}"], ())["x"]
     elif username and password:

@@ -15,7 +15,7 @@ def _service(name: str, type_: str, ports: Sequence[str]) -> core.Service:
     obj = core.Service(metadata={"name": check_name(name, "service", RFC1035_LABEL), "labels": {"app": name}})
     obj.spec.type = type_
     obj.spec.selector["app"] = name
-    for text in (part for each in ports for part in each.split(",")):
+    for text in (part for argument in ports for part in argument.split(",")):
         port, _, target = text.partition(":")
         if not port.isdigit():
             raise CtlError(f'--tcp "{text}" is not of the form PORT[:TARGET]')
@@ -31,7 +31,7 @@ def _service(name: str, type_: str, ports: Sequence[str]) -> core.Service:
 @PORTS
 @cli.option("--clusterip", "cluster_ip", default="", metavar="IP", help="Cluster IP; None for a headless service.")
 def clusterip(name: str, ports: Sequence[str], cluster_ip: str) -> core.Service:
-    """Create a service with an address inside the cluster."""
+    """Create a ClusterIP service, which is reachable inside the cluster."""
     obj = _service(name, "ClusterIP", ports)
     if not ports and cluster_ip != "None":
         raise CtlError("at least one --tcp port must be specified")
@@ -45,7 +45,7 @@ def clusterip(name: str, ports: Sequence[str], cluster_ip: str) -> core.Service:
 @PORTS
 @cli.option("--node-port", type=int, metavar="N", help="Port on all nodes; default a free one.")
 def nodeport(name: str, ports: Sequence[str], node_port: int | None) -> core.Service:
-    """Create a service with a port on every node."""
+    """Create a NodePort service, which is reachable on a port of every node."""
     obj = _service(name, "NodePort", ports)
     if not ports:
         raise CtlError("at least one --tcp port must be specified")
@@ -59,7 +59,7 @@ def nodeport(name: str, ports: Sequence[str], node_port: int | None) -> core.Ser
 @cli.argument("name")
 @PORTS
 def loadbalancer(name: str, ports: Sequence[str]) -> core.Service:
-    """Create a service with an address outside the cluster."""
+    """Create a LoadBalancer service, which has an external address."""
     if not ports:
         raise CtlError("at least one --tcp port must be specified")
     return _service(name, "LoadBalancer", ports)
@@ -70,7 +70,7 @@ def loadbalancer(name: str, ports: Sequence[str]) -> core.Service:
 @PORTS
 @cli.option("--external-name", required=True, metavar="HOST", help="DNS name that the service refers to.")
 def externalname(name: str, ports: Sequence[str], external_name: str) -> core.Service:
-    """Create a service that is another name of a host."""
+    """Create an ExternalName service, which is a DNS alias for a host."""
     obj = _service(name, "ExternalName", ports)
     obj.spec.externalName = external_name
     return obj

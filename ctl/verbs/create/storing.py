@@ -16,7 +16,7 @@ from knarr.rpc.calls import finish
 
 
 def generator(name: str) -> Callable[[Callable[..., Any]], cli.Command]:
-    """Make a command of a function that builds an object from flags. The command creates that object."""
+    """Register a function that builds an object from flags as a command that creates that object."""
 
     def decorate(function: Callable[..., Any]) -> cli.Command:
         def command(
@@ -40,9 +40,9 @@ def create_objects(
     saves: bool = False,
     documents: Sequence[dict[str, Any]] = (),
 ) -> None:
-    """Create all objects and print the result for each, also if the server refuses one. Raises Failure then.
+    """Create all objects and print the result for each. If the server rejects one, continue, and then raise Failure.
 
-    ``mode`` is the value of ``--dry-run``; with "client" no server is needed. ``saves``: remember the manifests.
+    ``mode`` is the value of ``--dry-run``; with "client" no server is needed. ``saves``: as for ``--save-config``.
     ``documents``: the JSON of objects that were read from files.
     """
     if saves:
@@ -68,10 +68,10 @@ async def _show(context: Context, objects: Sequence[Any], output_format: str) ->
 async def _create(context: Context, objects: Sequence[Any], mode: str, output_format: str) -> None:
     namespace, explicit = context.current_namespace(), context.namespace is not None
 
-    async def one(obj: Any) -> tuple[Any, str]:
+    async def create_one(obj: Any) -> tuple[Any, str]:
         place(obj, namespace, explicit)
         obj.metadata.ClearField("resourceVersion")  # as kubectl does, so that the output of get can be created again
         return await client.create(obj, dry_run=mode == "server"), "created"
 
     async with context.client(blocking=True) as client:
-        await write_each(objects, one, output_format, mode)
+        await write_each(objects, create_one, output_format, mode)

@@ -12,7 +12,7 @@ from knarr.rpc.calls import finish
 from protos.k8s.authentication_v1_pb2 import TokenRequest
 
 BOUND = ("Pod", "Secret", "Node")
-"""Kinds of objects with which a token can end."""
+"""The kinds of objects to which a token can be bound."""
 
 
 @cli.command("token")
@@ -21,9 +21,9 @@ BOUND = ("Pod", "Secret", "Node")
     "--audience", "audiences", multiple=True, metavar="NAME", help="Audience of the token; default: this cluster."
 )
 @cli.option("--duration", default="0", metavar="TIME", help="Lifetime of the token, such as 10m or 24h; default 1h.")
-@cli.option("--bound-object-kind", "kind", type=cli.choice(*BOUND), help="End the token with an object of this kind.")
-@cli.option("--bound-object-name", "bound", default="", metavar="NAME", help="Name of that object.")
-@cli.option("--bound-object-uid", "uid", default="", metavar="UID", help="UID of that object; default its present one.")
+@cli.option("--bound-object-kind", "kind", type=cli.choice(*BOUND), help="Bind the token to an object of this kind.")
+@cli.option("--bound-object-name", "bound", default="", metavar="NAME", help="Name of the bound object.")
+@cli.option("--bound-object-uid", "uid", default="", metavar="UID", help="UID of the bound object; default its own.")
 @output()
 def token(
     context: Context,
@@ -35,13 +35,13 @@ def token(
     uid: str,
     output_format: str,
 ) -> None:
-    """Print a token of a service account: 'ctl create token default'."""
+    """Request a service account token: 'ctl create token default'."""
     request = TokenRequest()
     request.spec.audiences.extend(audiences)
-    if life_s := int(parse_duration(duration)):
-        request.spec.expirationSeconds = life_s
+    if lifetime_s := int(parse_duration(duration)):
+        request.spec.expirationSeconds = lifetime_s
     if bool(kind) != bool(bound):
-        raise CtlError("--bound-object-kind and --bound-object-name need each other")
+        raise CtlError("--bound-object-kind and --bound-object-name must be used together")
     if kind:
         reference = request.spec.boundObjectRef
         reference.apiVersion, reference.kind, reference.name, reference.uid = "v1", kind, bound, uid
