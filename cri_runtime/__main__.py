@@ -22,11 +22,11 @@ def parser() -> argparse.ArgumentParser:
     """The parser for the daemon's flags."""
     flags = argparse.ArgumentParser(
         prog="python -m cri_runtime",
-        description="A container runtime: CRI v1 and knarr's image service on one unix socket.",
+        description="A container runtime that serves CRI v1 and knarr's image service on one Unix socket.",
     )
     flags.add_argument("--root", type=Path, required=True, metavar="DIR", help="directory for images and containers")
     flags.add_argument(
-        "--state", type=Path, required=True, metavar="DIR", help="directory for data that a reboot may remove"
+        "--state", type=Path, required=True, metavar="DIR", help="directory for state that need not survive a reboot"
     )
     flags.add_argument(
         "--listen",
@@ -35,7 +35,7 @@ def parser() -> argparse.ArgumentParser:
         help="Unix socket to serve CRI on (default unix:///run/knarr/cri.sock)",
     )
     flags.add_argument(
-        "--registries", type=Path, metavar="FILE", help="TOML file with mirrors, CAs and logins of registries"
+        "--registries", type=Path, metavar="FILE", help="TOML file with registry mirrors, CAs and credentials"
     )
     flags.add_argument(
         "--cni-conf-dir",
@@ -62,14 +62,14 @@ def parser() -> argparse.ArgumentParser:
         "--cluster-dns",
         default=Config.cluster_dns,
         metavar="IP",
-        help="address of the cluster's DNS, for containers in the network knarr (%(default)s)",
+        help="address of the cluster DNS, for containers on the knarr network (%(default)s)",
     )
     flags.add_argument("--bridge", default="knarr0", metavar="NAME", help="name of the pods' bridge (knarr0)")
     flags.add_argument(
         "--host-netns",
         type=Path,
         metavar="FILE",
-        help="give the node a host network of its own, and mount its namespace here; default: use the machine's",
+        help="give the node its own host network namespace, mounted at this path; default: use the host's",
     )
     flags.add_argument("--node-ip", default="", metavar="IP", help="with --host-netns: its address, in --pod-cidr")
     flags.add_argument("--node-name", default="", metavar="NAME", help="with --host-netns: its host name")
@@ -91,35 +91,35 @@ def parser() -> argparse.ArgumentParser:
         "--cdi-spec-dirs",
         default=DIRECTORIES,
         metavar="DIR,...",
-        help="directories with specs of devices (CDI), the last has priority (%(default)s)",
+        help="directories with CDI device specs; later ones take precedence (%(default)s)",
     )
     flags.add_argument(
         "--engine-dir",
         type=Path,
         metavar="DIR",
-        help="serve Docker's API on docker.sock beside the CRI socket, and keep its volumes and logs here (no API)",
+        help="serve the Docker API on docker.sock next to the CRI socket, and store its volumes and logs here (no API)",
     )
     flags.add_argument(
         "--engine-tcp",
         default="",
         metavar="HOST:PORT",
-        help="serve Docker's API there, too, with the certificates in docker-pki of --engine-dir",
+        help="also serve the Docker API on this address, with the certificates in docker-pki under --engine-dir",
     )
     flags.add_argument(
         "--engine-log-max-size",
         default="",
         metavar="SIZE",
-        help="log option max-size of containers that do not set it; -1: no limit (20m)",
+        help="default for the log option max-size; -1: no limit (20m)",
     )
     flags.add_argument(
-        "--engine-log-max-files", default="", metavar="N", help="log option max-file of such containers (5)"
+        "--engine-log-max-files", default="", metavar="N", help="default for the log option max-file (5)"
     )
     flags.add_argument(
         "--build-cache-max-size",
         type=parse_size,
         default=Config.build_cache_max_size,
         metavar="SIZE",
-        help="limit of the build cache, cache mounts included; 0: no limit (10g)",
+        help="maximum size of the build cache, including cache mounts; 0: no limit (10g)",
     )
     flags.add_argument(
         "--teardown",
@@ -142,21 +142,21 @@ def _is_node_address(address: str, pod_cidr: str) -> bool:
 def main() -> None:
     """Parse the flags and serve until SIGTERM."""
     flags = parser()
-    given = flags.parse_args()
-    if given.host_netns and given.cni_conf_dir:
+    args = flags.parse_args()
+    if args.host_netns and args.cni_conf_dir:
         flags.error("--host-netns needs the built-in network: omit --cni-conf-dir")
-    if given.host_netns and not (given.node_name and _is_node_address(given.node_ip, given.pod_cidr)):
+    if args.host_netns and not (args.node_name and _is_node_address(args.node_ip, args.pod_cidr)):
         flags.error("--host-netns needs --node-name, and a --node-ip in --pod-cidr other than its first address")
-    if not given.host_netns and (given.node_ip or given.node_name):
+    if not args.host_netns and (args.node_ip or args.node_name):
         flags.error("--node-ip and --node-name need --host-netns")
     require_root("cri_runtime")
     check_platform()
-    configure_logging("cri_runtime", given.log_format, given.log_level)
+    configure_logging("cri_runtime", args.log_format, args.log_level)
     os.umask(0o022)  # containers' users must be able to read their files; private files get a mode of their own
     gc.freeze()  # exclude imported modules from garbage collection, which would block all calls for some 12 ms
-    chosen = {name: getattr(given, name) for name in Config.__dataclass_fields__}
-    config = Config(**chosen)
-    run(teardown(config) if given.teardown else serve(config))
+    settings = {name: getattr(args, name) for name in Config.__dataclass_fields__}
+    config = Config(**settings)
+    run(teardown(config) if args.teardown else serve(config))
 
 
 if __name__ == "__main__":

@@ -1,7 +1,7 @@
 """The daemon: connects network, images, pods and streams, and serves them on one unix socket.
 
-It may be killed at any time: pods keep running under their supervisors. The next start reads the records and makes them
-agree with the kernel (``pod/recovery.py``).
+It may be killed at any time: pods keep running under their supervisors. The next start reconciles the records with
+the state of the kernel (``pod/recovery.py``).
 """
 
 import asyncio
@@ -89,7 +89,7 @@ class Config:
 
     @property
     def host_network(self) -> HostNetwork | None:
-        """The node's host network, if it is not the machine's."""
+        """The node's own host network namespace, if it does not use the host's."""
         if self.host_netns is None:
             return None
         return HostNetwork(self.host_netns.absolute(), self.node_ip, self.node_name[:HOSTNAME_MAX], self.kubelet_port)
@@ -114,54 +114,58 @@ async def serve(config: Config) -> None:
         stack.push_async_callback(network.aclose)
         images = await stack.enter_async_context(open_images(config.root / "images", config.registries))
         images.builder.cache_limit.bytes_max = config.build_cache_max_size
-        world = World(config.root, config.state, records, detect(), images.store, network, zygote)
-        world.host_network = config.host_network
-        world.cdi_directories = [Path(each) for each in config.cdi_spec_dirs.split(",") if each]
-        stack.callback(world.ancestors.close)
-        containers = Containers(world)
-        sandboxes = Sandboxes(world, containers)
-        execs, layers = Execs(world), Layers(world)
+        runtime = World(config.root, config.state, records, detect(), images.store, network, zygote)
+        runtime.host_network = config.host_network
+        runtime.cdi_directories = [Path(path) for path in config.cdi_spec_dirs.split(",") if path]
+        stack.callback(runtime.ancestors.close)
+        containers = Containers(runtime)
+        sandboxes = Sandboxes(runtime, containers)
+        execs, layers = Execs(runtime), Layers(runtime)
         stack.callback(execs.close)
         stack.callback(layers.close)
-        stack.push_async_callback(_disconnect, world)
-        world.tasks = await stack.enter_async_context(asyncio.TaskGroup())
+        stack.push_async_callback(_disconnect, runtime)
+        runtime.tasks = await stack.enter_async_context(asyncio.TaskGroup())
         streaming = StreamingServer(config.stream_listen)
         await streaming.start()
         stack.push_async_callback(streaming.aclose)  # before the tasks end: closing a stream starts one
         await _set_up_network(network)
-        await recover(world, sandboxes, containers)
-        images.builder.runner = PodRunner.after_recovery(world)
+        await recover(runtime, sandboxes, containers)
+        images.builder.runner = PodRunner.after_recovery(runtime)
         if config.nri_socket is not None:
-            update = functools.partial(update_resources, world, ask_plugins=False)
-            world.hooks = plugins = Plugins(world, update)
+            update = functools.partial(update_resources, runtime, ask_plugins=False)
+            runtime.hooks = plugins = Plugins(runtime, update)
             await stack.enter_async_context(plugins.serving(config.nri_socket))
         stack.push_async_callback(sandboxes.aclose)
-        measures = Measures()
-        server = measured_server(lambda text: measures.describe(text, server))
-        about = {**config.describe(), "started_at": time.time_ns(), "unreadable_records": [*map(str, world.unreadable)]}
-        parts = Parts(world, sandboxes, containers, execs, Stats(world, layers), layers, streaming, about)
-        aftercare = _with_engine(world, config, stack)
-        runtime_pb2_grpc.add_RuntimeServiceServicer_to_server(measures.timed(RuntimeService(parts)), server)
-        pods_pb2_grpc.add_PodsServicer_to_server(PodsService(world, sandboxes), server)
+        metrics = Measures()
+        server = measured_server(lambda text: metrics.describe(text, server))
+        info = {
+            **config.describe(),
+            "started_at": time.time_ns(),
+            "unreadable_records": [*map(str, runtime.unreadable)],
+        }
+        parts = Parts(runtime, sandboxes, containers, execs, Stats(runtime, layers), layers, streaming, info)
+        activator = _create_activator(runtime, config, stack)
+        runtime_pb2_grpc.add_RuntimeServiceServicer_to_server(metrics.timed(RuntimeService(parts)), server)
+        pods_pb2_grpc.add_PodsServicer_to_server(PodsService(runtime, sandboxes), server)
         add_image_services(server, images, streaming)
         with _private_files():
             await stack.enter_async_context(
                 running(server, [config.listen], services=[RUNTIME_SERVICE, *IMAGE_SERVICES])
             )
-        log.info("serving", extra={"listen": config.listen, "cgroups": world.cgroups.version})
-        stack.callback(world.events.close)  # else the server would wait for the streams of events
-        stack.push_async_callback(images.workloads.aclose)  # and for the kubelet's stream of prunes
-        stack.callback(world.tasks.create_task(aftercare.serve(), name="aftercare").cancel)
-        if isinstance(world.cgroups, Watched):
-            world.tasks.create_task(world.cgroups.watch(), name="memory")
+        log.info("serving", extra={"listen": config.listen, "cgroups": runtime.cgroups.version})
+        stack.callback(runtime.events.close)  # otherwise the server would wait for the event streams
+        stack.push_async_callback(images.workloads.aclose)  # and for the kubelet's prune stream
+        stack.callback(runtime.tasks.create_task(activator.serve(), name="aftercare").cancel)
+        if isinstance(runtime.cgroups, Watched):
+            runtime.tasks.create_task(runtime.cgroups.watch(), name="memory")
         await asyncio.Event().wait()
 
 
-def _with_engine(world: World, config: Config, stack: AsyncExitStack) -> Aftercare:
+def _create_activator(runtime: World, config: Config, stack: AsyncExitStack) -> Aftercare:
     """Open the sockets of the container engine, if the flags ask for one. Pods run without it, so a failure is only
     logged."""
     if config.engine_dir is None:
-        return Aftercare(world)
+        return Aftercare(runtime)
     path, listeners = Path(config.listen.removeprefix("unix://")).with_name(engine.SOCKET), []
     try:
         listeners.append(stack.enter_context(sockets.listen(path)))
@@ -169,19 +173,19 @@ def _with_engine(world: World, config: Config, stack: AsyncExitStack) -> Afterca
             listeners.append(stack.enter_context(sockets.listen_tcp(config.engine_tcp)))
     except OSError as err:
         log.error("cannot listen for the container engine", extra={"socket": str(path), "cause": str(err)})
-    return Aftercare(world, engine.arguments(config.listen, config.engine_dir), listeners)
+    return Aftercare(runtime, engine.arguments(config.listen, config.engine_dir), listeners)
 
 
 async def _set_up_network(network: Network) -> None:
-    """Set up the network. If it fails, log the error and go on: Status reports it as the condition NetworkReady."""
+    """Set up the network. If it fails, log the error and continue: Status reports it in the NetworkReady condition."""
     try:
         await network.setup()
     except NetworkError as err:
         log.error("pod network is not ready", extra={"cause": str(err)})
 
 
-async def _disconnect(world: World) -> None:
-    for sandbox in world.sandboxes.values():
+async def _disconnect(runtime: World) -> None:
+    for sandbox in runtime.sandboxes.values():
         supervisor, sandbox.supervisor = sandbox.supervisor, None
         if supervisor is not None:
             supervisor.connection.close()
@@ -206,7 +210,7 @@ def prepare(config: Config) -> None:
         try:
             make_directory(directory, mode)
         except OSError as err:
-            raise OSError(f"cannot make {directory}: {err.strerror}; choose a place that root can write") from err
+            raise OSError(f"cannot create {directory}: {err.strerror}; choose a path that root can write to") from err
     make_top(config.root)
     make_directory(config.root / "containers", 0o700)
     make_top(config.root / "containers")
@@ -214,12 +218,12 @@ def prepare(config: Config) -> None:
 
 
 def check_socket_directory(st: os.stat_result, directory: Path) -> None:
-    """Raises OSError if another user than root and our own could replace our socket in this directory."""
+    """Raises OSError if a user other than root and the current one could replace the socket in this directory."""
     if st.st_uid not in (0, os.geteuid()):
         raise OSError(f"{directory} belongs to user {st.st_uid}, who could replace the socket: chown it to root")
     by_others = st.st_mode & stat.S_IWOTH or (st.st_mode & stat.S_IWGRP and st.st_gid != 0)
     if by_others and not st.st_mode & stat.S_ISVTX:
-        raise OSError(f"{directory} can be written by others, who could replace the socket: chmod go-w it")
+        raise OSError(f"{directory} is writable by other users, who could replace the socket: chmod go-w it")
 
 
 @contextmanager
@@ -230,7 +234,7 @@ def sole_owner(root: Path) -> Iterator[None]:
         fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except BlockingIOError as err:
         os.close(fd)
-        raise OSError(f"another cri_runtime works on {root}: stop it, or choose another --root") from err
+        raise OSError(f"another cri_runtime is using {root}: stop it, or choose another --root") from err
     try:
         yield
     finally:
@@ -248,6 +252,6 @@ def _private_files() -> Iterator[None]:
 
 
 def check_platform() -> None:
-    """Exit with an error message on unsupported processors."""
+    """Exit with an error message on unsupported architectures."""
     if os.uname().machine not in ("x86_64", "aarch64"):
         sys.exit(f"error: cri_runtime runs on x86_64 and aarch64, not {os.uname().machine}")

@@ -1,4 +1,4 @@
-"""Runs work that must not be interrupted: a half-finished step could not be undone, since no record names it yet."""
+"""Shields work from cancellation: a half-finished step could not be undone, since no record refers to it yet."""
 
 import asyncio
 from collections.abc import Coroutine
@@ -7,16 +7,16 @@ from typing import Any, TypeVar
 T = TypeVar("T")
 
 
-async def together(*works: Coroutine[Any, Any, None]) -> None:
-    """Run all in parallel, each to its end even if others fail; then raise the first error in the order of
-    ``works``."""
-    for outcome in await asyncio.gather(*works, return_exceptions=True):
+async def together(*coroutines: Coroutine[Any, Any, None]) -> None:
+    """Run the coroutines concurrently, each to completion even if others fail; then raise the first error in
+    argument order."""
+    for outcome in await asyncio.gather(*coroutines, return_exceptions=True):
         if outcome is not None:
             raise outcome
 
 
 async def to_its_end(work: Coroutine[Any, Any, T]) -> T:
-    """Await ``work`` to its end. If the caller is cancelled meanwhile, CancelledError is raised only after that."""
+    """Await ``work`` to completion. If the caller is cancelled meanwhile, CancelledError is raised only afterwards."""
     task = asyncio.ensure_future(work)
     try:
         return await asyncio.shield(task)

@@ -9,7 +9,7 @@ from typing import Protocol
 from knarr.programs import wait_readable
 
 DISCARD_PAUSE_S = 0.002
-"""The pause after each chunk of discarded output, so that a process that writes without end takes little CPU time."""
+"""The pause after each chunk of discarded output, so that a process that writes endlessly takes little CPU time."""
 
 
 class Session(Protocol):
@@ -25,17 +25,17 @@ class Session(Protocol):
         """Set the terminal's size, in characters."""
 
     def close_stdin(self) -> None:
-        """Close ``stdin``, which is None afterwards. Does nothing for a terminal, whose input has no end."""
+        """Close ``stdin``, which is None afterwards. Does nothing for a terminal, whose input has no EOF."""
 
     async def wait(self) -> int:
-        """Wait for the process to end, and return its exit code."""
+        """Wait for the process to exit, and return its exit code."""
 
     def close(self) -> None:
-        """Close the streams. The process keeps running: it reads the end of its input, and its output is discarded."""
+        """Close the streams. The process keeps running: it reads EOF on its input, and its output is discarded."""
 
 
 async def discard(fd: int) -> None:
-    """Read an output to its end, so that the process neither blocks nor gets SIGPIPE when its client has left."""
+    """Read an output until EOF, so that the process neither blocks nor gets SIGPIPE after its client disconnects."""
     while True:
         await wait_readable(fd)
         try:

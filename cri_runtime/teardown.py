@@ -1,6 +1,6 @@
 """``python -m cri_runtime --teardown``: removes everything that the daemon and its pods keep in the kernel.
 
-Use it to give up a node, when the daemon is stopped or was killed. It first ends the remaining pods, with the same
+Use it to retire a node, when the daemon is stopped or was killed. It first stops the remaining pods, with the same
 recovery as at any start. Then it removes cgroups, bridges, packet filter tables, forwarding settings and mounts. Images
 stay on disk, and so do the files of containers that their user may start again (``ctl container``).
 """
@@ -62,8 +62,8 @@ async def teardown(config: Config) -> None:
             await end_pods(config, network)
             for point in mounts_below(config.state, config.root):
                 umount2(str(point), MNT_DETACH)
-            for folder in list((config.state / USER_BRIDGES).glob("*")):
-                remove_user_bridge(folder)
+            for directory in list((config.state / USER_BRIDGES).glob("*")):
+                remove_user_bridge(directory)
             await network.teardown()
         finally:
             await network.aclose()
@@ -76,26 +76,28 @@ async def end_pods(config: Config, network: Network) -> None:
     async with AsyncExitStack() as stack:
         records = Records(config.root)
         stack.callback(records.close)
-        world = World(config.root, config.state, records, detect(), NoImages(), network, Zygote())
-        containers = Containers(world)
-        sandboxes = Sandboxes(world, containers)
-        await recover(world, sandboxes, containers)
-        PodRunner.after_recovery(world)
-        for name, sandbox in list(world.sandboxes.items()):
+        runtime = World(config.root, config.state, records, detect(), NoImages(), network, Zygote())
+        containers = Containers(runtime)
+        sandboxes = Sandboxes(runtime, containers)
+        await recover(runtime, sandboxes, containers)
+        PodRunner.after_recovery(runtime)
+        for name, sandbox in list(runtime.sandboxes.items()):
             await (sandboxes.stop(name) if is_started_again(sandbox.record.message) else sandboxes.remove(name))
-        world.ancestors.discard_strays(())
-        world.ancestors.sweep()
+        runtime.ancestors.discard_strays(())
+        runtime.ancestors.sweep()
 
 
 def mounts_below(*roots: Path) -> list[Path]:
     """The mount points inside the directories, deepest first."""
     lines = Path("/proc/self/mountinfo").read_text(errors="surrogateescape").splitlines()
     points = (Path(_plain(line.split()[4])) for line in lines)
-    inside = [point for point in points if any(point != root and point.is_relative_to(root) for root in _real(roots))]
+    inside = [
+        point for point in points if any(point != root and point.is_relative_to(root) for root in _resolve_all(roots))
+    ]
     return sorted(inside, key=lambda point: len(point.parts), reverse=True)
 
 
-def _real(roots: tuple[Path, ...]) -> Iterator[Path]:
+def _resolve_all(roots: tuple[Path, ...]) -> Iterator[Path]:
     return (root.resolve() for root in roots)
 
 

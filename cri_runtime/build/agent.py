@@ -1,7 +1,7 @@
 """Forward the user's ssh agent into a command for ``RUN --mount=type=ssh``.
 
-The command gets a socket of the builder, which passes the data on to the agent. So the socket can have the owner and
-mode that the mount asks for, and only the builder connects to the agent.
+The command connects to a socket of the builder, which relays the data to the agent. That socket can therefore have the
+owner and mode that the mount requests, and only the builder connects to the agent.
 """
 
 import asyncio
@@ -18,10 +18,10 @@ _CHUNK_BYTES = 64 << 10
 
 
 @asynccontextmanager
-async def forwarded(agent: Path, folder: Path, mode: int, owner: tuple[int, int]) -> AsyncIterator[Path]:
-    """Serve a socket in ``folder`` that is connected to ``agent`` during the block. Raises OSError.
+async def forwarded(agent: Path, directory: Path, mode: int, owner: tuple[int, int]) -> AsyncIterator[Path]:
+    """Serve a socket in ``directory`` that relays to ``agent`` during the block. Raises OSError.
 
-    The end of the block closes open connections.
+    Open connections are closed when the block exits.
     """
     tasks: set[asyncio.Task[None]] = set()
 
@@ -37,15 +37,15 @@ async def forwarded(agent: Path, folder: Path, mode: int, owner: tuple[int, int]
             tasks.discard(task)
             writer.close()
 
-    fd = os.open(folder, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
+    fd = os.open(directory, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
         server = await asyncio.start_unix_server(serve, f"/proc/self/fd/{fd}/{NAME}")  # the real path may be too long
     finally:
         os.close(fd)
     try:
-        os.chown(folder / NAME, *RIGHTS.owner(*owner))
-        (folder / NAME).chmod(mode)
-        yield folder / NAME
+        os.chown(directory / NAME, *RIGHTS.owner(*owner))
+        (directory / NAME).chmod(mode)
+        yield directory / NAME
     finally:
         server.close()
         for task in [*tasks]:
@@ -54,15 +54,15 @@ async def forwarded(agent: Path, folder: Path, mode: int, owner: tuple[int, int]
 
 
 async def join(path: Path, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-    """Copy between a connection and the Unix socket at ``path``, until both have ended. Raises OSError."""
+    """Copy between a connection and the Unix socket at ``path`` until both reach EOF. Raises OSError."""
     to_reader, to_writer = await asyncio.open_unix_connection(str(path))
     try:
-        await gather([_pass_on(reader, to_writer), _pass_on(to_reader, writer)])
+        await gather([_copy_stream(reader, to_writer), _copy_stream(to_reader, writer)])
     finally:
         to_writer.close()
 
 
-async def _pass_on(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+async def _copy_stream(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
     while data := await reader.read(_CHUNK_BYTES):
         writer.write(data)
         await writer.drain()

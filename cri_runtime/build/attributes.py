@@ -7,13 +7,13 @@ source                        owner                      mode                   
 ============================  =========================  ==========================  ===========================
 build context                 root                       its own                     its own
 stage or image (``--from``)   its own                    its own                     its own
-archive that ADD unpacks      as the archive says        as the archive says         as the archive says
+archive that ADD unpacks      from the archive           from the archive            from the archive
 URL                           root                       0600                        ``Last-Modified``, or now
 git repository                root                       0644, 0755 if executable    the commit's
 here-document                 root                       0644                        now
 ============================  =========================  ==========================  ===========================
 
-:data:`TABLE` then says how these change, depending on the role of the file in the instruction.
+:data:`TABLE` then defines how these change, depending on the role of the file in the instruction.
 
 With ``--link`` the image counts as empty, so all parent directories are created again and cover those of the image;
 ``--chmod`` disables ``--link``. With ``SOURCE_DATE_EPOCH`` no time is later than that, and it is used as "now".
@@ -87,7 +87,7 @@ class Rule:
 
 
 TABLE: Mapping[Part, Rule] = {
-    #                  made   chown  chmod  now    a directory that exists already
+    #                  reset  chown  chmod  now    a directory that exists already
     Part.NEW_PARENT: Rule(True, True, True, True, Existing.STAYS),
     Part.TARGET: Rule(True, True, True, False, Existing.STAYS),
     Part.COPIED: Rule(False, True, True, False, Existing.TAKES_ALL),
@@ -98,14 +98,14 @@ TABLE: Mapping[Part, Rule] = {
 _SCRATCH_MODE = 0o755
 
 
-def attributes(part: Part, asked: Asked, source: Attributes, there: Attributes | None, is_dir: bool) -> Attributes:
-    """The attributes of an entry. ``there``: those of an existing directory at its path, returned if they stay.
+def attributes(part: Part, asked: Asked, source: Attributes, existing: Attributes | None, is_dir: bool) -> Attributes:
+    """The attributes of an entry. ``existing``: those of a directory already at its path, returned if unchanged.
 
     A symbolic ``--chmod`` such as ``u+x`` changes the mode of a source, so it does not affect directories without one.
     """
     rule = TABLE[part]
-    if there is not None and rule.existing is not Existing.TAKES_ALL:
-        return there if rule.existing is Existing.STAYS else there._replace(mode=source.mode)
+    if existing is not None and rule.existing is not Existing.TAKES_ALL:
+        return existing if rule.existing is Existing.STAYS else existing._replace(mode=source.mode)
     uid, gid = (0, 0) if rule.from_scratch else source[:2]
     if rule.chown and asked.owner is not None:
         uid, gid = asked.owner

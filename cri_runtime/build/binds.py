@@ -40,19 +40,19 @@ def make_binds(mounts: Sequence[Bound], home: Path, state: Path) -> list[Mount]:
     return rows
 
 
-def _source(bound: Bound, on_disk: Path, place: Path) -> Path:
+def _source(bound: Bound, on_disk: Path, directory: Path) -> Path:
     if bound.host is not None:
         return bound.host
     if bound.content is not None and not bound.mode & 0o111:
-        return _file(bound, _private_directory(place) / "file")
-    (_private_directory(place) / "merged").mkdir()
-    merged = str(place / "merged")
+        return _file(bound, _private_directory(directory) / "file")
+    (_private_directory(directory) / "merged").mkdir()
+    merged = str(directory / "merged")
     if bound.content is not None:
         mount("tmpfs", merged, "tmpfs", MS_NOSUID | MS_NODEV, "mode=700")
-        return _file(bound, place / "merged" / "file")
+        return _file(bound, directory / "merged" / "file")
     if bound.tmpfs_bytes is None:
-        written = bound.kept or _private_directory(on_disk)
-        upper, work = written / "upper", written / "work"
+        writable = bound.kept or _private_directory(on_disk)
+        upper, work = writable / "upper", writable / "work"
         upper.mkdir(mode=0o755, exist_ok=True)
         if work.exists():  # the kernel refuses the work directory of an earlier volatile overlay
             remove_tree(work)
@@ -61,13 +61,13 @@ def _source(bound: Bound, on_disk: Path, place: Path) -> Path:
     else:
         size = f",size={bound.tmpfs_bytes}" if bound.tmpfs_bytes else ""
         mount("tmpfs", merged, "tmpfs", MS_NOSUID | MS_NODEV, f"mode=1777{size}")
-    return place / "merged" / bound.inside
+    return directory / "merged" / bound.inside
 
 
-def _private_directory(place: Path) -> Path:
+def _private_directory(directory: Path) -> Path:
     """Create a directory that only its owner may enter."""
-    place.mkdir(parents=True, mode=0o700)
-    return place
+    directory.mkdir(parents=True, mode=0o700)
+    return directory
 
 
 def _file(bound: Bound, path: Path) -> Path:
@@ -81,8 +81,8 @@ def _file(bound: Bound, path: Path) -> Path:
 
 def unmount_below(state: Path) -> None:
     """Unmount everything that :func:`make_binds` has mounted for a pod. Idempotent."""
-    for place in (state / MOUNTS).glob("*/merged"):
+    for mount_point in (state / MOUNTS).glob("*/merged"):
         try:
-            umount2(str(place), MNT_DETACH)
+            umount2(str(mount_point), MNT_DETACH)
         except OSError:
             pass  # EINVAL: not mounted

@@ -72,9 +72,9 @@ class BuildCache:
         replace_file(self._root / key, dump(body), shared=True)
         self.additions += 1
 
-    def note(self, place: str, parts: Mapping[str, str]) -> dict[str, str]:
-        """Store the inputs of the step at ``place``, and return its inputs in the last build; empty if unknown."""
-        path = self._notes / Digest.of(place.encode()).hex
+    def note(self, step_id: str, parts: Mapping[str, str]) -> dict[str, str]:
+        """Store the inputs of a step, and return its inputs in the previous build; empty if unknown."""
+        path = self._notes / Digest.of(step_id.encode()).hex
         try:
             before = json.loads(path.read_bytes())
         except (OSError, ValueError):
@@ -84,7 +84,7 @@ class BuildCache:
         return before if isinstance(before, dict) else {}
 
     def touch(self, key: str) -> None:
-        """Note that a build has used a record."""
+        """Mark a record as used by a build."""
         with suppress(FileNotFoundError):
             os.utime(self._root / key)
 
@@ -101,14 +101,14 @@ class BuildCache:
             if record.layer is not None and record.chain_id is not None:
                 yield from (record.layer.digest, record.chain_id)
 
-    def forget_unused(self, kept: Collection[Digest]) -> None:
-        """Remove the records whose chain id is not in ``kept``, so that the next sweep can remove their layers."""
+    def forget_unused(self, in_use: Collection[Digest]) -> None:
+        """Remove the records whose chain id is not in ``in_use``, so that the next sweep can remove their layers."""
         for key, record, _ in self.records():
-            if record.chain_id is not None and record.chain_id not in kept:
+            if record.chain_id is not None and record.chain_id not in in_use:
                 (self._root / key).unlink(missing_ok=True)
 
     def clear(self, among: Collection[str] = ()) -> None:
-        """Remove the records with these keys; without any, all."""
+        """Remove the records with these keys, or all records if no keys are given."""
         for path in [*self._root.iterdir(), *self._notes.iterdir()]:
             if path.is_file() and (not among or path.name in among):
                 path.unlink(missing_ok=True)
@@ -145,14 +145,14 @@ class CacheMounts:
                 await stack.enter_async_context(self._locks(name))
             self._used[name] += 1
             stack.callback(self._used.subtract, [name])
-            began_ns = time.time_ns()
+            start_ns = time.time_ns()
             path = self._directory(name, mount)
             try:
                 yield path
-            finally:  # later builds would trust the empty files that a power cut leaves
+            finally:  # otherwise later builds would trust the empty files that a power failure leaves
                 self._sizes.pop(name, None)
                 self.uses += 1
-                await asyncio.to_thread(sync_tree, path, began_ns)
+                await asyncio.to_thread(sync_tree, path, start_ns)
 
     def _directory(self, name: str, mount: RunMount) -> Path:
         path = self._root / name
@@ -179,9 +179,11 @@ class CacheMounts:
         freed = 0
         for path in [*self._root.iterdir()]:
             if not self._used[path.name] and (not among or path.name in among):
-                gone = path.rename(self._root / f"gone-{secrets.token_hex(8)}")  # a build may create it again meanwhile
+                trash = path.rename(
+                    self._root / f"gone-{secrets.token_hex(8)}"
+                )  # a build may create it again meanwhile
                 sync_directory(self._root)
                 self._sizes.pop(path.name, None)
-                freed += disk_usage(gone)[0]
-                remove_tree(gone)
+                freed += disk_usage(trash)[0]
+                remove_tree(trash)
         return freed

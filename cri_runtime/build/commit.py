@@ -36,12 +36,12 @@ CHANGES = (
     *("CMD", "ENTRYPOINT", "ENV", "EXPOSE", "HEALTHCHECK", "LABEL", "ONBUILD", "STOPSIGNAL", "USER", "VOLUME"),
     "WORKDIR",
 )
-_NO_ARCHIVE = "this is no archive of files: write one with tar or 'ctl container export'"
+_NO_ARCHIVE = "this is not a tar archive of files: create one with tar or 'ctl container export'"
 
 
 @dataclass(frozen=True)
 class NewImage:
-    """What the user says about the image. ``changes`` are instructions of a Dockerfile."""
+    """The user's options for the new image. ``changes`` are Dockerfile instructions."""
 
     tag: str = ""
     author: str = ""
@@ -64,7 +64,7 @@ async def commit(
     names, image = new.names, store.get(base, removed=True)
     config = changed(_with_run_config(image.config, run_config) if run_config else image.config, new.changes)
     layers = [layer.descriptor for layer in image.layers]
-    async with store.holding(digest for each in image.layers for digest in (each.descriptor.digest, each.chain_id)):
+    async with store.holding(digest for layer in image.layers for digest in (layer.descriptor.digest, layer.chain_id)):
         lower = await store.lower_dirs(image.id)
         layer = await asyncio.to_thread(layer_of, store.blobs, upper, lower, mount_points)
         return await _add(store, config, layers, layer, " ".join(config.cmd or ()), new, names)
@@ -123,8 +123,8 @@ async def _add(
 ) -> Image:
     now = datetime.now(UTC).isoformat().replace("+00:00", "Z")
     # Entries and layers are matched by position, so the layers of a base without a history need entries too.
-    lacking = [HistoryEntry(EPOCH, "")] * (len(layers) - sum(not entry.empty_layer for entry in config.history))
-    history = (*config.history, *lacking, HistoryEntry(now, created_by, new.comment, empty_layer=layer is None))
+    missing = [HistoryEntry(EPOCH, "")] * (len(layers) - sum(not entry.empty_layer for entry in config.history))
+    history = (*config.history, *missing, HistoryEntry(now, created_by, new.comment, empty_layer=layer is None))
     config = replace(config, created=now, author=new.author, history=history)
     if layer is not None:
         config, layers = replace(config, diff_ids=(*config.diff_ids, layer.diff_id)), [*layers, layer.descriptor]

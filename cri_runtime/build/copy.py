@@ -31,7 +31,7 @@ class Source:
     title: str
     """A name for messages: "the build context", "--from=builder"."""
     keeps_owner: bool
-    """Whether files keep their owner. Else it is root."""
+    """Whether files keep their owner. Otherwise they are owned by root."""
     mode: int | None = None
     """The mode of all files; None: their own."""
     mtime_ns: int | None = None
@@ -45,12 +45,12 @@ class Source:
         return Attributes(uid, gid, mode, st.st_mtime_ns if self.mtime_ns is None else self.mtime_ns)
 
 
-def plan_copy(action: CopyFiles, source: Source, stage: Stack, asked: Asked, without: Collection[Rel] = ()) -> Items:
+def plan_copy(action: CopyFiles, source: Source, stage: Stack, flags: Asked, without: Collection[Rel] = ()) -> Items:
     """The items of one COPY. ``without``: paths of archives, which are unpacked instead of copied.
 
     Blocks. Raises StepFailed naming line and file, UnsafeLayer.
     """
-    return _Planner(action, source, stage, asked).items(without)
+    return _Planner(action, source, stage, flags).items(without)
 
 
 def named_files(action: CopyFiles, source: Source, stage: Stack) -> dict[Rel, Item]:
@@ -58,30 +58,30 @@ def named_files(action: CopyFiles, source: Source, stage: Stack) -> dict[Rel, It
     return _Planner(action, source, stage, Asked(None, None, 0)).named_files()
 
 
-def plan_archive(contents: Stack, stage: Stack, target: Rel, asked: Asked) -> Items:
+def plan_archive(contents: Stack, stage: Stack, target: Rel, flags: Asked) -> Items:
     """The items of an archive. ``contents`` is the unpacked archive, with its files at their paths in the image."""
 
     def stream() -> Iterator[Item]:
         for place, entry, fd in walk(contents, ()):
             if not entry.is_dir or entry.st.st_mtime_ns != IMPLIED_NS:
-                got = attributes(Part.ARCHIVED, asked, _OWN.attributes(entry), None, entry.is_dir)
-                yield Item(place, *got, (contents, place, entry), None, fd)
+                attrs = attributes(Part.ARCHIVED, flags, _OWN.attributes(entry), None, entry.is_dir)
+                yield Item(place, *attrs, (contents, place, entry), None, fd)
                 continue
-            there = stage.lookup(place)
-            if there is None or not there.is_dir:
+            existing = stage.lookup(place)
+            if existing is None or not existing.is_dir:
                 part = Part.NEW_PARENT if len(place) <= len(target) else Part.IMPLIED
-                yield Item(place, *attributes(part, asked, _NOTHING, None, is_dir=True))
+                yield Item(place, *attributes(part, flags, _NO_ATTRIBUTES, None, is_dir=True))
 
-    return Items([stream], stage, lambda parents: Item(parents, *_parent_attributes(asked)))
+    return Items([stream], stage, lambda parents: Item(parents, *_parent_attributes(flags)))
 
 
-_NOTHING = Attributes(0, 0, 0, 0)
+_NO_ATTRIBUTES = Attributes(0, 0, 0, 0)
 _OWN = Source(Stack(()), "", keeps_owner=True)
 
 
-def _parent_attributes(asked: Asked) -> Attributes:
+def _parent_attributes(flags: Asked) -> Attributes:
     """The attributes of a parent directory that must be created."""
-    return attributes(Part.NEW_PARENT, asked, _NOTHING, None, is_dir=True)
+    return attributes(Part.NEW_PARENT, flags, _NO_ATTRIBUTES, None, is_dir=True)
 
 
 @dataclass(frozen=True)
@@ -104,12 +104,12 @@ def _pivot(text: str) -> int:
 
 
 class _Planner:
-    def __init__(self, action: CopyFiles, source: Source, stage: Stack, asked: Asked) -> None:
+    def __init__(self, action: CopyFiles, source: Source, stage: Stack, flags: Asked) -> None:
         self._action = action
         self._source = source
         self._stage = stage
-        self._asked = asked
-        self._is_plain = asked.owner is None and asked.mode is None
+        self._flags = flags
+        self._is_plain = flags.owner is None and flags.mode is None
         self._base = stage.resolve(split(action.target), follow_last=True)
         self._matched = [match for text in action.sources for match in self._matches(text)]
         if not action.parents:
@@ -122,7 +122,7 @@ class _Planner:
         streams += [partial(self._document, document) for document in self._action.documents]
         if self._action.parents and not streams:  # the target is created even if no file matches
             streams = [self._target]
-        return Items(streams, self._stage, lambda target: Item(target, *_parent_attributes(self._asked)))
+        return Items(streams, self._stage, lambda target: Item(target, *_parent_attributes(self._flags)))
 
     def named_files(self) -> dict[Rel, Item]:
         """See the function :func:`named_files`."""
@@ -139,20 +139,20 @@ class _Planner:
             return self._with_parents(match)
         if match.entry.is_dir:
             return self._directory(match, self._base, Part.TARGET)
-        return self._placed(Part.COPIED, self._file_target(match.name), match.place, match.entry)
+        return self._place(Part.COPIED, self._file_target(match.name), match.place, match.entry)
 
     def _target(self) -> Iterator[Item]:
         if self._base and self._stage.lookup(self._base) is None:
-            yield Item(self._base, *_parent_attributes(self._asked))
+            yield Item(self._base, *_parent_attributes(self._flags))
 
     def _document(self, document: Heredoc) -> Iterator[Item]:
         target = self._file_target(document.name)
-        there = self._stage.lookup(target)
-        if there is not None and there.is_dir:
-            raise self._conflict(target, there)
-        own = Attributes(0, 0, 0o644, self._asked.now_ns)
-        got = attributes(Part.COPIED, self._asked, own, None, is_dir=False)
-        yield Item(target, *got, None, document.content.encode())
+        existing = self._stage.lookup(target)
+        if existing is not None and existing.is_dir:
+            raise self._conflict(target, existing)
+        own = Attributes(0, 0, 0o644, self._flags.now_ns)
+        attrs = attributes(Part.COPIED, self._flags, own, None, is_dir=False)
+        yield Item(target, *attrs, None, document.content.encode())
 
     def _fail(self, message: str) -> StepFailed:
         return StepFailed(self._action.line, message)
@@ -171,9 +171,9 @@ class _Planner:
                 matches.append(_Match(name, place if has_glob(text) else tuple(pattern), real, entry, _pivot(text)))
         if not matches and not has_glob(text):  # a glob may match nothing: "yarn.lock*" is used for optional files
             raise self._fail(f'"{text}" is not in {self._source.title}{self._hint(text)}')
-        return [match for match in matches if not self._is_left_out(match)]
+        return [match for match in matches if not self._is_excluded(match)]
 
-    def _is_left_out(self, match: "_Match") -> bool:
+    def _is_excluded(self, match: "_Match") -> bool:
         path = self._excludable(match)
         if not path and not match.entry.is_dir:
             path = (match.name,)
@@ -189,7 +189,7 @@ class _Planner:
     def _hint(self, text: str) -> str:
         if self._source.title == "the build context" and (text.startswith("..") or "/.." in text):
             return ": paths outside the context cannot be copied"
-        return " (or .dockerignore leaves it out)" if self._source.title == "the build context" else ""
+        return " (or .dockerignore excludes it)" if self._source.title == "the build context" else ""
 
     def _glob(self, at: Rel, pattern: Sequence[str]) -> Iterator[Rel]:
         if not pattern:
@@ -212,44 +212,44 @@ class _Planner:
     def _check_target(self) -> None:
         """Raise StepFailed if several files would be copied to one path.
 
-        Several sources need a target that ends in ``/``. For several files of one glob, an existing directory will do.
+        Multiple sources need a target that ends in ``/``. For the files of one glob, an existing directory is enough.
         """
         named = len(self._action.sources) + len(self._action.documents)
         files = sum(not match.entry.is_dir for match in self._matched)
-        if self._is_directory_target() or (named < 2 and (files < 2 or self._is_there())):
+        if self._is_directory_target() or (named < 2 and (files < 2 or self._target_is_existing_dir())):
             return
-        raise self._fail(f"several files go to {self._action.target}: a target that is a directory ends in /")
+        raise self._fail(f"multiple files are copied to {self._action.target}: a destination directory must end in /")
 
     def _is_directory_target(self) -> bool:
         return self._action.target.endswith("/")
 
     def _file_target(self, name: str) -> Rel:
-        return (*self._base, name) if self._is_directory_target() or self._is_there() else self._base
+        return (*self._base, name) if self._is_directory_target() or self._target_is_existing_dir() else self._base
 
-    def _is_there(self) -> bool:
+    def _target_is_existing_dir(self) -> bool:
         """Whether the target is an existing directory of the stage."""
-        there = self._stage.lookup(self._base)
-        return there is not None and there.is_dir
+        existing = self._stage.lookup(self._base)
+        return existing is not None and existing.is_dir
 
     def _with_parents(self, match: "_Match") -> Iterator[Item]:
         """Copy a match into the target directory, with the directories in the path of its source."""
-        kept = match.named[match.pivot :]
+        parents = match.named[match.pivot :]
         stack = self._source.stack
-        for depth in range(1, len(kept)):
+        for depth in range(1, len(parents)):
             above = stack.resolve(match.named[: match.pivot + depth], follow_last=True)
             entry = stack.lookup(above)
             if entry is not None and entry.is_dir:
-                yield from self._placed(Part.LED, (*self._base, *kept[:depth]), above, entry)
-        target = (*self._base, *kept)
+                yield from self._place(Part.LED, (*self._base, *parents[:depth]), above, entry)
+        target = (*self._base, *parents)
         if match.entry.is_dir:
-            yield from self._directory(match, target, Part.COPIED if kept else Part.TARGET)
+            yield from self._directory(match, target, Part.COPIED if parents else Part.TARGET)
         else:
-            yield from self._placed(Part.COPIED, target, match.place, match.entry)
+            yield from self._place(Part.COPIED, target, match.place, match.entry)
 
     def _directory(self, match: "_Match", base: Rel, part: Part) -> Iterator[Item]:
         """Copy the contents of a directory to ``base``."""
         place = match.place
-        yield from self._placed(part, base, place, match.entry)
+        yield from self._place(part, base, place, match.entry)
         new: Rel | None = base if base and self._stage.lookup(base) is None else None
         above = self._excludable(match)
         for rel, entry, fd in walk(self._source.stack, place):
@@ -262,48 +262,48 @@ class _Planner:
                 if not stat.S_ISSOCK(entry.st.st_mode):
                     yield self._item(Part.COPIED, target, (*place, *rel), entry, fd)
                 continue
-            yield from self._placed(Part.COPIED, target, (*place, *rel), entry, fd)
+            yield from self._place(Part.COPIED, target, (*place, *rel), entry, fd)
             if entry.is_dir and self._stage.lookup(target) is None:
                 new = target
 
-    def _placed(self, part: Part, target: Rel, place: Rel, entry: StackEntry, folder_fd: int = -1) -> Iterator[Item]:
+    def _place(self, part: Part, target: Rel, place: Rel, entry: StackEntry, dir_fd: int = -1) -> Iterator[Item]:
         """Yield an item, unless it is a directory that exists and needs no change.
 
         Raises StepFailed if the stage has a file where a directory is needed, or the reverse.
         """
         if not target or stat.S_ISSOCK(entry.st.st_mode):
             return
-        there = self._stage.lookup(target)
-        if there is not None and there.is_dir != entry.is_dir:
-            raise self._conflict(target, there)
-        if there is None or not there.is_dir:
-            yield self._item(part, target, place, entry, folder_fd)
+        existing = self._stage.lookup(target)
+        if existing is not None and existing.is_dir != entry.is_dir:
+            raise self._conflict(target, existing)
+        if existing is None or not existing.is_dir:
+            yield self._item(part, target, place, entry, dir_fd)
             return
-        has = _OWN.attributes(there)
-        got = attributes(part, self._asked, self._source.attributes(entry), has, is_dir=True)
-        if got != has:
-            yield Item(target, *got, (self._source.stack, place, entry), None, folder_fd)
+        current = _OWN.attributes(existing)
+        attrs = attributes(part, self._flags, self._source.attributes(entry), current, is_dir=True)
+        if attrs != current:
+            yield Item(target, *attrs, (self._source.stack, place, entry), None, dir_fd)
 
-    def _conflict(self, target: Rel, there: StackEntry) -> StepFailed:
-        what = "a directory" if there.is_dir else "no directory"
+    def _conflict(self, target: Rel, existing: StackEntry) -> StepFailed:
+        what = "a directory" if existing.is_dir else "not a directory"
         return self._fail(f'"/{"/".join(target)}" is {what} in the image')
 
-    def _item(self, part: Part, target: Rel, place: Rel, entry: StackEntry, folder_fd: int = -1) -> Item:
+    def _item(self, part: Part, target: Rel, place: Rel, entry: StackEntry, dir_fd: int = -1) -> Item:
         """The item for a new file or directory, or for a file that replaces another."""
-        got = self._source.attributes(entry)
+        attrs = self._source.attributes(entry)
         if part is not Part.COPIED or not self._is_plain:  # else skip the call: a context may have a million files
-            got = attributes(part, self._asked, got, None, entry.is_dir)
-        return Item(target, *got, (self._source.stack, place, entry), None, folder_fd)
+            attrs = attributes(part, self._flags, attrs, None, entry.is_dir)
+        return Item(target, *attrs, (self._source.stack, place, entry), None, dir_fd)
 
 
-def plan_directory(target: str, stage: Stack, asked: Asked) -> list[Item]:
-    """The directories that WORKDIR must create, with the owner in ``asked``; empty if all exist. Raises UnsafeLayer."""
+def plan_directory(target: str, stage: Stack, flags: Asked) -> list[Item]:
+    """The directories that WORKDIR must create, with the owner in ``flags``; empty if all exist. Raises UnsafeLayer."""
     place = stage.resolve(split(target), follow_last=True)
     items = []
     for depth in range(1, len(place) + 1):
-        there = stage.lookup(place[:depth])
-        if there is None:
-            items.append(Item(place[:depth], *_parent_attributes(asked)))
-        elif not there.is_dir:
-            raise UnsafeLayer(f'"/{"/".join(place[:depth])}" is no directory in the image')
+        existing = stage.lookup(place[:depth])
+        if existing is None:
+            items.append(Item(place[:depth], *_parent_attributes(flags)))
+        elif not existing.is_dir:
+            raise UnsafeLayer(f'"/{"/".join(place[:depth])}" is not a directory in the image')
     return items

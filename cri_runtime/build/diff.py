@@ -114,13 +114,13 @@ class _Differ:
         return stat.S_ISREG(st.st_mode) and st.st_size == 0
 
     def _directory(self, rel: Rel, st: os.stat_result) -> Iterator[Change]:
-        if self._redirected(rel):
+        if self._is_redirected(rel):
             raise UnsafeLayer(
-                f'"/{"/".join(rel)}" was renamed in a way that no layer can say; copy and remove it instead'
+                f'"/{"/".join(rel)}" was renamed in a way that a layer cannot represent; copy and remove it instead'
             )
         opaque = self._upper.is_opaque(rel)
         below = list(self.changes(rel))
-        if not opaque and not below and (self._is_as_before(rel, st) or self._is_new_mount_path(rel)):
+        if not opaque and not below and (self._is_unchanged(rel, st) or self._is_new_mount_path(rel)):
             return
         entry = directory_entry("/".join(rel), *_attributes(st))
         with self._upper.directory(rel) as fd:
@@ -134,13 +134,13 @@ class _Differ:
         """Whether an empty directory was created only as a parent of a mount point."""
         return rel in self._mount_paths and self._lower.lookup(rel) is None
 
-    def _is_as_before(self, rel: Rel, st: os.stat_result) -> bool:
+    def _is_unchanged(self, rel: Rel, st: os.stat_result) -> bool:
         before = self._lower.lookup(rel)
         if before is None or not before.is_dir:
             return False
         return (before.st.st_mode, before.st.st_uid, before.st.st_gid) == (st.st_mode, st.st_uid, st.st_gid)
 
-    def _redirected(self, rel: Rel) -> bool:
+    def _is_redirected(self, rel: Rel) -> bool:
         try:
             with self._upper.directory(rel) as fd:
                 return bool(os.getxattr(fd, _REDIRECT_XATTR))

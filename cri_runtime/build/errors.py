@@ -5,7 +5,7 @@
     ImageError (cri_runtime.images.errors)
     └── ImageInputError
         └── BuildError            has .line; its text begins "Dockerfile:3: "
-            ├── DockerfileError   the text of the Dockerfile is wrong
+            ├── DockerfileError   the Dockerfile is invalid
             ├── PlanError         a stage or target does not exist, or a stage depends on itself or a later one
             └── StepFailed        an instruction failed
 """
@@ -28,7 +28,7 @@ class DockerfileError(BuildError):
 
 
 class PlanError(BuildError):
-    """The stages cannot be put into an order."""
+    """The stages cannot be ordered."""
 
 
 class StepFailed(BuildError):

@@ -1,4 +1,4 @@
-"""Run a whole build: unpack the context, read the Dockerfile, plan the stages, and build them."""
+"""Run a build: unpack the context, read the Dockerfile, plan the stages, and build them."""
 
 import asyncio
 import os
@@ -65,7 +65,7 @@ class Builder:
     async def _build(self, request: BuildRequest, report: Report) -> Image:
         names = [str(normalize(tag)) for tag in request.tags]
         platforms = [Platform.parse(text.strip()) for text in request.platform.split(",") if text.strip()]
-        async with self._store.holding() as hold, self._opened(request) as context:
+        async with self._store.holding() as hold, self._open_context(request) as context:
             dockerfile = parser.parse(_dockerfile_text(request, context))
             for warning in dockerfile.warnings:
                 report("", "warning", warning)
@@ -73,16 +73,16 @@ class Builder:
                 _hide_ignored(request.dockerfile_path, context)
             if len(platforms) < 2:
                 platform = platforms[0] if platforms else Platform.host()
-                built = await self._built(request, dockerfile, context, hold, report, platform)
+                built = await self._build_for_platform(request, dockerfile, context, hold, report, platform)
                 return await self._store.add_config(*built, names)
             manifests = []
             for platform in dict.fromkeys(platforms):
                 progress = partial(_report_for_platform, platform, report)
-                built = await self._built(request, dockerfile, context, hold, progress, platform)
+                built = await self._build_for_platform(request, dockerfile, context, hold, progress, platform)
                 manifests.append(replace(await self._store.put_config(*built), platform=platform))
             return await self._add_index(manifests, names)
 
-    async def _built(
+    async def _build_for_platform(
         self,
         request: BuildRequest,
         dockerfile: parser.Dockerfile,
@@ -92,28 +92,30 @@ class Builder:
         platform: Platform,
     ) -> tuple[ImageConfig, list[Descriptor]]:
         """Build the image for one platform. Return its config and layers."""
-        arrangement = plan.plan_build(
+        build_plan = plan.plan_build(
             read(dockerfile), request.build_args, request.target, platform, dockerfile.escape, request.contexts
         )
         base = partial(self._base, request.logins, "," in request.platform)
         tools = Tools(self._store, self.cache, self.runner, base, self.download, self.cache_mounts)
-        return await Stages(tools, request, arrangement, context, hold, report, platform, dockerfile.escape).finish()
+        return await Stages(tools, request, build_plan, context, hold, report, platform, dockerfile.escape).finish()
 
     async def _add_index(self, manifests: Sequence[Descriptor], names: Sequence[str]) -> Image:
         """Create an index of images for several platforms, and add it under ``names``.
 
-        Returns the image that this machine can run, or else the first.
+        Returns the image that this node can run, or else the first.
         """
-        body = dump({"schemaVersion": 2, "mediaType": OCI_INDEX, "manifests": [each.to_json() for each in manifests]})
+        body = dump(
+            {"schemaVersion": 2, "mediaType": OCI_INDEX, "manifests": [manifest.to_json() for manifest in manifests]}
+        )
         index = Descriptor(OCI_INDEX, await asyncio.to_thread(self._store.blobs.put, body), len(body))
         try:
-            ours = Index(OCI_INDEX, tuple(manifests)).choose(Platform.host())
+            native = Index(OCI_INDEX, tuple(manifests)).choose(Platform.host())
         except InvalidManifest:
-            ours = manifests[0]
-        return await self._store.add(replace(ours, platform=None), dict.fromkeys(names, index))
+            native = manifests[0]
+        return await self._store.add(replace(native, platform=None), dict.fromkeys(names, index))
 
     @asynccontextmanager
-    async def _opened(self, request: BuildRequest) -> AsyncIterator[Tree]:
+    async def _open_context(self, request: BuildRequest) -> AsyncIterator[Tree]:
         """Unpack the context for the duration of the build, and remove it at the end.
 
         After a success the removal continues in the background.
@@ -134,31 +136,35 @@ class Builder:
         """The image of a FROM: from the store if it fits the platform, else from its registry.
 
         If the registry fails, use the store's image even if it is for another platform, unless ``is_strict``: an index
-        must not offer a platform the programs of another.
+        must not list one platform's binaries under another platform.
         """
-        here = self._maybe_here(reference)
-        fits = here is not None and (not here.config.architecture or here.config.platform.fits(platform))
-        if here is not None and fits and not pull:
-            return here
+        local = self._find_local(reference)
+        fits = local is not None and (not local.config.architecture or local.config.platform.fits(platform))
+        if local is not None and fits and not pull:
+            return local
         name = normalize(reference)
-        meant = self._store.target(name)
-        if here is not None and meant is None and not pull:  # the reference is an id
-            return here
+        target = self._store.target(name)
+        if local is not None and target is None and not pull:  # the reference is an id
+            return local
         try:
             image = await self._fetch(reference, platform, login_for(name, logins))
         except RegistryError as err:
-            if here is not None and not pull and not is_strict:
-                return here
-            what = f" for {platform}" if here is not None and not fits else ""
-            hint = f": 'ctl image from-host PROGRAM --tag {reference}' makes it" if reference.endswith(":host") else ""
-            raise BuildError(0, f"no such image here{what}{hint}, and {err}") from err
+            if local is not None and not pull and not is_strict:
+                return local
+            what = f" for {platform}" if local is not None and not fits else ""
+            hint = (
+                f": create it with 'ctl image from-host PROGRAM --tag {reference}'"
+                if reference.endswith(":host")
+                else ""
+            )
+            raise BuildError(0, f"no such local image{what}{hint}, and {err}") from err
         is_update = fits or (pull and platform == Platform.host())
-        if here is not None and meant is not None and not is_update:
+        if local is not None and target is not None and not is_update:
             # The pull moved the name to an image for another platform: give it back to the previous one.
-            await self._store.name(here.id, {str(name): meant})
+            await self._store.name(local.id, {str(name): target})
         return image
 
-    def _maybe_here(self, reference: str) -> Image | None:
+    def _find_local(self, reference: str) -> Image | None:
         try:
             return self._store.get(reference)
         except ImageNotFound:
@@ -167,14 +173,14 @@ class Builder:
     async def download(self, url: str, checksum: str = "") -> Download:
         """Download a URL into a blob, which the caller holds. Raises BuildError, ContentMismatch, OSError."""
         if self._session is None:
-            raise BuildError(0, f"{url}: this runtime fetches nothing")
+            raise BuildError(0, f"{url}: this runtime does not support downloads")
         return await download(self._session, self._store, url, checksum)
 
 
 def login_for(image: Reference, logins: Mapping[str, Auth]) -> Auth | None:
     """The login for the longest prefix of an image's name: that of ``quay.io/team`` before that of ``quay.io``."""
-    places = [place for place in logins if f"{image.name}/".startswith(f"{place}/")]
-    return logins[max(places, key=len)] if places else None
+    prefixes = [place for place in logins if f"{image.name}/".startswith(f"{place}/")]
+    return logins[max(prefixes, key=len)] if prefixes else None
 
 
 def _unpack_context(tar: Path | None, scratch: Path) -> None:
@@ -187,14 +193,14 @@ def _unpack_context(tar: Path | None, scratch: Path) -> None:
 def _dockerfile_text(request: BuildRequest, context: Tree) -> bytes:
     if request.dockerfile is not None:
         return request.dockerfile
-    folder, slash, name = request.dockerfile_path.rpartition("/")
-    for path in (request.dockerfile_path, folder + slash + name.lower() if name == "Dockerfile" else ""):
-        if (text := _maybe_text(context, path)) is not None:
+    directory, slash, name = request.dockerfile_path.rpartition("/")
+    for path in (request.dockerfile_path, directory + slash + name.lower() if name == "Dockerfile" else ""):
+        if (text := _read_if_present(context, path)) is not None:
             return text
-    raise BuildError(0, f'there is no "{request.dockerfile_path}" in the build context; name it with -f')
+    raise BuildError(0, f'there is no "{request.dockerfile_path}" in the build context; specify the file with -f')
 
 
-def _maybe_text(context: Tree, path: str) -> bytes | None:
+def _read_if_present(context: Tree, path: str) -> bytes | None:
     stack = Stack([context])
     place = stack.resolve(split(path), follow_last=True)
     entry = stack.lookup(place) if path else None
@@ -205,18 +211,18 @@ def _maybe_text(context: Tree, path: str) -> bytes | None:
 
 
 def _hide_ignored(dockerfile_path: str, context: Tree) -> None:
-    """Remove the Dockerfile and .dockerignore from the context, each if .dockerignore excludes it."""
-    ignore = Ignore.read(_maybe_text(context, DOCKERIGNORE) or b"")
+    """Remove the Dockerfile and .dockerignore from the context if .dockerignore excludes them."""
+    ignore = Ignore.read(_read_if_present(context, DOCKERIGNORE) or b"")
     for path in (dockerfile_path, DOCKERIGNORE):
         place = Stack([context]).resolve(split(path))
         if ignore.excludes("/".join(place)) and context.lstat(place):
-            with context.directory(place[:-1]) as folder:
-                os.unlink(place[-1], dir_fd=folder)
+            with context.directory(place[:-1]) as dir_fd:
+                os.unlink(place[-1], dir_fd=dir_fd)
 
 
-def _report_for_platform(platform: Platform, report: Report, step: str, *news: str, **more: object) -> None:
+def _report_for_platform(platform: Platform, report: Report, step: str, *details: str, **more: object) -> None:
     """Report a step of a build for one of several platforms."""
-    report(f"{platform} {step}" if step else "", *news, **more)
+    report(f"{platform} {step}" if step else "", *details, **more)
 
 
 __all__ = ["BuildRequest", "Builder", "Fetch"]

@@ -14,21 +14,21 @@ def why(before: Mapping[str, str], now: Mapping[str, str], use_cache: bool = Tru
     ``directory``, ``network`` and ``mount PATH``.
     """
     if not use_cache:
-        return "the cache was not to be used"
+        return "the cache was disabled"
     if not before:
-        return "no step at this place was built before"
+        return "no step at this position was built before"
     changed = {key for key in {*before, *now} if before.get(key) != now.get(key)}
     if TEXT in changed:
         return f"the instruction was: {before.get(TEXT, '')}"
     files = sorted(key.removeprefix(FILE) for key in changed if key.startswith(FILE))
     others = sorted(key for key in changed if not key.startswith(FILE) and key != BELOW)
-    reasons = [f"{_listed(files)} changed"] if files else []
-    reasons += [f"{_listed(others)} changed"] if others else []
+    reasons = [f"{_format_names(files)} changed"] if files else []
+    reasons += [f"{_format_names(others)} changed"] if others else []
     if BELOW in changed:
-        reasons.append("a step before it, or its base image, changed")
+        reasons.append("an earlier step or the base image changed")
     return ", and ".join(reasons) or "its layer is no longer in the store"
 
 
-def _listed(names: list[str]) -> str:
+def _format_names(names: list[str]) -> str:
     shown = ", ".join(names[:_NAMED_MAX])
     return f"{shown} and {len(names) - _NAMED_MAX} more" if len(names) > _NAMED_MAX else shown

@@ -54,7 +54,7 @@ class Files:
 
         Raises BuildError, other ImageErrors, OSError.
         """
-        asked = Asked(resolve_owner(action.owner, stage, action.line), action.mode, self._now_ns)
+        flags = Asked(resolve_owner(action.owner, stage, action.line), action.mode, self._now_ns)
         if action.linked:
             stage = Stack(())
         repositories = [parsed for s in action.sources if action.extract and (parsed := parse_repository(s))]
@@ -66,10 +66,10 @@ class Files:
                 raise StepFailed(action.line, "--checksum is for URLs and git repositories, not for files")
             source = await self._source(opened, action)
             unpacks = action.extract and action.unpack is not False
-            parts += await self._local(opened, replace(action, sources=local), source, stage, asked, unpacks)
+            parts += await self._local(opened, replace(action, sources=local), source, stage, flags, unpacks)
         for url in urls:
-            parts += await self._url(opened, action, url, stage, asked)
-        parts += [await self._repository(opened, action, repository, stage, asked) for repository in repositories]
+            parts += await self._url(opened, action, url, stage, flags)
+        parts += [await self._repository(opened, action, repository, stage, flags) for repository in repositories]
         return reduce(Items.and_then, parts)
 
     async def _source(self, opened: ExitStack, action: CopyFiles) -> copy.Source:
@@ -79,16 +79,16 @@ class Files:
         return copy.Source(stack, f"--from={action.from_}", keeps_owner=True)
 
     async def _local(
-        self, opened: ExitStack, action: CopyFiles, source: copy.Source, stage: Stack, asked: Asked, unpacks: bool
+        self, opened: ExitStack, action: CopyFiles, source: copy.Source, stage: Stack, flags: Asked, unpacks: bool
     ) -> list[Items]:
         """The items of files in the context or an image. ``unpacks``: unpack the archives among them."""
         unpacked: dict[Rel, Items] = {}
         if unpacks:
-            unpacked = await asyncio.to_thread(self._archives, opened, action, source, stage, asked)
-        return [await asyncio.to_thread(copy.plan_copy, action, source, stage, asked, unpacked), *unpacked.values()]
+            unpacked = await asyncio.to_thread(self._archives, opened, action, source, stage, flags)
+        return [await asyncio.to_thread(copy.plan_copy, action, source, stage, flags, unpacked), *unpacked.values()]
 
     def _archives(
-        self, opened: ExitStack, action: CopyFiles, source: copy.Source, stage: Stack, asked: Asked
+        self, opened: ExitStack, action: CopyFiles, source: copy.Source, stage: Stack, flags: Asked
     ) -> dict[Rel, Items]:
         target = stage.resolve(split(action.target), follow_last=True)
         unpacked: dict[Rel, Items] = {}
@@ -97,47 +97,47 @@ class Files:
                 scratch = self._tools.store.blobs.scratch()
                 inside = unpack_archive(item, scratch, opened, stage, target)
                 if inside is not None:
-                    plain = asked._replace(mode=None)
+                    plain = flags._replace(mode=None)
                     unpacked[place] = copy.plan_archive(Stack([inside]), stage, target, plain)
         return unpacked
 
-    async def _url(self, opened: ExitStack, action: CopyFiles, url: str, stage: Stack, asked: Asked) -> list[Items]:
+    async def _url(self, opened: ExitStack, action: CopyFiles, url: str, stage: Stack, flags: Asked) -> list[Items]:
         """The items of ADD with a URL: a file named as in the URL, or with ``--unpack`` the contents of an archive."""
         downloaded = await self._tools.download(url, action.checksum)
         name = "" if "/" in downloaded.name or downloaded.name in (".", "..") else downloaded.name
         if not name and action.target.endswith("/"):
-            raise StepFailed(action.line, f"{url} has no file name: say one in the target")
-        folder = self._scratch(opened)
-        os.link(self._tools.store.blobs.path(downloaded.digest), folder / (name or "file"))
+            raise StepFailed(action.line, f"{url} has no file name: specify one in the destination")
+        directory = self._scratch(opened)
+        os.link(self._tools.store.blobs.path(downloaded.digest), directory / (name or "file"))
         single = replace(action, sources=("*",), documents=(), exclude=())  # the directory has only this file
         time_ns = downloaded.mtime_s * 10**9 or self._now_ns
-        source = replace(self._fetched(opened, folder, url), mode=_URL_MODE, mtime_ns=time_ns)
-        return await self._local(opened, single, source, stage, asked, unpacks=bool(action.unpack))
+        source = replace(self._downloaded_source(opened, directory, url), mode=_URL_MODE, mtime_ns=time_ns)
+        return await self._local(opened, single, source, stage, flags, unpacks=bool(action.unpack))
 
     async def _repository(
-        self, opened: ExitStack, action: CopyFiles, repository: Repository, stage: Stack, asked: Asked
+        self, opened: ExitStack, action: CopyFiles, repository: Repository, stage: Stack, flags: Asked
     ) -> Items:
         """The items of ADD with a git repository. Files get the time of the commit, and the target is a directory."""
-        folder = self._scratch(opened)
-        wanted = replace(
+        directory = self._scratch(opened)
+        requested = replace(
             repository,
             checksum=action.checksum or repository.checksum,
             keep_git=action.keep_git_dir or repository.keep_git,
         )
-        time_s = await clone(wanted, folder)
-        whole = replace(
+        time_s = await clone(requested, directory)
+        copy_all = replace(
             action, sources=(f"/{repository.folder}",), documents=(), target=action.target.rstrip("/") + "/"
         )
-        source = replace(self._fetched(opened, folder, repository.url), mtime_ns=time_s * 10**9)
-        return await asyncio.to_thread(copy.plan_copy, whole, source, stage, asked)
+        source = replace(self._downloaded_source(opened, directory, repository.url), mtime_ns=time_s * 10**9)
+        return await asyncio.to_thread(copy.plan_copy, copy_all, source, stage, flags)
 
-    def _fetched(self, opened: ExitStack, folder: Path, title: str) -> copy.Source:
-        """The files that were downloaded into ``folder``, as a source."""
-        return copy.Source(Stack([opened.enter_context(Tree(folder))]), title, keeps_owner=False)
+    def _downloaded_source(self, opened: ExitStack, directory: Path, title: str) -> copy.Source:
+        """The files that were downloaded into ``directory``, as a source."""
+        return copy.Source(Stack([opened.enter_context(Tree(directory))]), title, keeps_owner=False)
 
     def _scratch(self, opened: ExitStack) -> Path:
         """Create an empty directory, which is removed when ``opened`` closes."""
-        folder = self._tools.store.blobs.scratch()
-        folder.mkdir(mode=0o700)
-        opened.callback(remove_tree, folder)
-        return folder
+        directory = self._tools.store.blobs.scratch()
+        directory.mkdir(mode=0o700)
+        opened.callback(remove_tree, directory)
+        return directory

@@ -1,6 +1,6 @@
 """Compute the fingerprint by which the cache recognizes files.
 
-It has their path, owner, mode, content and extended attributes, such as capabilities, but not their times.
+It covers their path, owner, mode, content and extended attributes, such as capabilities, but not their times.
 """
 
 import os
@@ -17,7 +17,7 @@ from cri_runtime.images.xattrs import kept_xattrs
 
 
 def fingerprint(items: Iterable[Item], notes: int = 0) -> tuple[Digest, dict[str, Digest]]:
-    """Hash everything that a layer has of the items but their times. Reads every file. Blocks.
+    """Hash everything that a layer stores about the items, except their times. Reads every file. Blocks.
 
     Returns the digest of all items, and the digests of the first ``notes`` items by path, as valid UTF-8.
     """
@@ -41,19 +41,19 @@ def _digest_of(data: bytes) -> str:
 
 def fingerprint_of(stack: Stack, place: Rel) -> Digest:
     """The fingerprint of the file or directory at ``place`` and of everything below it. Blocks."""
-    return fingerprint(_as_they_are(stack, place))[0]
+    return fingerprint(_tree_items(stack, place))[0]
 
 
-def _as_they_are(stack: Stack, place: Rel) -> Iterator[Item]:
+def _tree_items(stack: Stack, place: Rel) -> Iterator[Item]:
     present = stack.lookup(place)
     if present is not None:
-        yield from _as_it_is((), stack, place, present)
+        yield from _entry_items((), stack, place, present)
     if present is None or present.is_dir:
         for rel, entry, fd in walk(stack, place):
-            yield from _as_it_is(rel, stack, (*place, *rel), entry, fd)
+            yield from _entry_items(rel, stack, (*place, *rel), entry, fd)
 
 
-def _as_it_is(rel: Rel, stack: Stack, place: Rel, entry: StackEntry, fd: int = -1) -> Iterator[Item]:
+def _entry_items(rel: Rel, stack: Stack, place: Rel, entry: StackEntry, fd: int = -1) -> Iterator[Item]:
     st = entry.st
     if stat.S_IFMT(st.st_mode) in (stat.S_IFREG, stat.S_IFLNK, stat.S_IFDIR):
         yield Item(rel, st.st_uid, st.st_gid, stat.S_IMODE(st.st_mode), 0, (stack, place, entry), None, fd)
@@ -73,7 +73,7 @@ def _content_digest(item: Item, kind: str) -> str:
         while chunk := os.read(fd, size):
             state.update(chunk)
             if len(chunk) < size:
-                break  # a short read of a regular file means its end
+                break  # a short read of a regular file means EOF
         attributes = "".join(f"\0{name}={value!a}" for name, value in sorted(kept_xattrs(fd).items()))
     finally:
         os.close(fd)

@@ -29,9 +29,9 @@ _COMMIT = re.compile(r"[0-9a-f]{7,64}\Z")
 
 @dataclass(frozen=True)
 class Repository:
-    """A git repository, written ``URL#REF:FOLDER`` or, with more options, ``URL?branch=B&subdir=FOLDER``.
+    """A git repository, written ``URL#REF:DIR`` or, with more options, ``URL?branch=B&subdir=DIR``.
 
-    REF is a branch, tag or commit, by default the remote's HEAD. Only files below FOLDER are used, by default all.
+    REF is a branch, tag or commit, by default the remote's HEAD. Only files below DIR are used, by default all.
     """
 
     url: str
@@ -44,23 +44,23 @@ class Repository:
 
 
 def parse_repository(source: str) -> Repository | None:
-    """Parse a source of ADD; None if it is not a repository. Raises BuildError for a bad ref, folder or option."""
+    """Parse a source of ADD; None if it is not a repository. Raises BuildError for a bad ref, directory or option."""
     match = _REPOSITORY.match(source)
     if match is None:
         return None
-    ref, _, folder = (match[3] or "").partition(":")
+    ref, _, subdir = (match[3] or "").partition(":")
     query = dict(parse_qsl(match[2] or "", keep_blank_values=True))
     if unknown := query.keys() - set(_QUERY):
-        raise BuildError(0, f"{source}: after ? may stand {', '.join(_QUERY)}, not {min(unknown)}")
-    for key, place in (("ref", ""), ("branch", "refs/heads/"), ("tag", "refs/tags/")):
-        ref = place + query[key].removeprefix(place) if key in query else ref
-    folder = query.get("subdir", folder)
-    if ref.startswith("-") or ".." in folder.split("/"):
-        raise BuildError(0, f"{source}: after # comes REF or REF:FOLDER, and this is neither")
+        raise BuildError(0, f"{source}: unknown query parameter {min(unknown)}: use {', '.join(_QUERY)}")
+    for key, prefix in (("ref", ""), ("branch", "refs/heads/"), ("tag", "refs/tags/")):
+        ref = prefix + query[key].removeprefix(prefix) if key in query else ref
+    subdir = query.get("subdir", subdir)
+    if ref.startswith("-") or ".." in subdir.split("/"):
+        raise BuildError(0, f"{source}: expected REF or REF:DIR after #")
     return Repository(
         match[1],
         ref or "HEAD",
-        folder.strip("/"),
+        subdir.strip("/"),
         query.get("checksum", query.get("commit", "")),
         _is_true(query.get("keep-git-dir", "false")),
         _is_true(query.get("submodules", "true")),
@@ -72,7 +72,7 @@ def _is_true(value: str) -> bool:
 
 
 async def clone(repository: Repository, target: Path) -> int:
-    """Clone a repository into ``target``, and return the commit's time. Cancelling ends git. Raises BuildError."""
+    """Clone a repository into ``target``, and return the commit's time. Cancelling stops git. Raises BuildError."""
     checksum = repository.checksum
     url, login = _split_login(repository.url)
     git = _Git(url, target, login)
@@ -85,7 +85,7 @@ async def clone(repository: Repository, target: Path) -> int:
     time_s = int(await git.run("show", "--no-patch", "--format=%ct", "HEAD"))
     if repository.submodules:
         await git.run("submodule", "--quiet", "update", "--init", "--recursive", "--depth=1")
-    await asyncio.to_thread(_tidy, target, repository.keep_git)
+    await asyncio.to_thread(_clean_git_metadata, target, repository.keep_git)
     if repository.keep_git:
         await git.run("read-tree", "HEAD")
     return time_s
@@ -119,14 +119,14 @@ async def _fetch(git: "_Git", ref: str) -> None:
     except BuildError:
         if not _COMMIT.match(ref):
             raise
-        await git.run("fetch", "--quiet", "--tags", "origin")  # servers may refuse commit ids, and know no short ones
+        await git.run("fetch", "--quiet", "--tags", "origin")  # servers may reject commit ids, and always short ones
         revision = ref
     await git.run("checkout", "--quiet", "--detach", revision)
 
 
-def _tidy(target: Path, keep_git: bool) -> None:
+def _clean_git_metadata(target: Path, keep_git: bool) -> None:
     if not keep_git:
-        for path in [folder / ".git" for folder in directories(target)]:
+        for path in [directory / ".git" for directory in directories(target)]:
             remove_tree(path)
             if path.is_file() or path.is_symlink():
                 path.unlink()
@@ -139,9 +139,9 @@ def _tidy(target: Path, keep_git: bool) -> None:
 class _Git:
     """Runs git in one directory, without prompts, hooks, or the node's git configuration."""
 
-    def __init__(self, url: str, folder: Path, login: tuple[str, str] | None) -> None:
+    def __init__(self, url: str, directory: Path, login: tuple[str, str] | None) -> None:
         self._url = url
-        self._folder = folder
+        self._directory = directory
         # Pass the login in the environment, since every user can read arguments. Git asks a helper again when a server
         # redirects it to another one, which must not get the login. It would send a configured header there too.
         origin = "/".join(url.split("/")[:3])
@@ -149,7 +149,7 @@ class _Git:
         names = dict(zip(("KNARR_GIT_USER", "KNARR_GIT_PASSWORD"), login or (), strict=False))
         self._login = {"GIT_CONFIG_COUNT": "1", **setting, **names} if login else {}
 
-    async def run(self, *words: str) -> str:
+    async def run(self, *args: str) -> str:
         """Run a git command, and return its output. Raises BuildError with the last line of git's errors."""
         environment = {
             "PATH": os.environ.get("PATH", os.defpath),
@@ -164,11 +164,11 @@ class _Git:
             **self._login,
         } | {name: value for name, value in os.environ.items() if name.lower().endswith("_proxy")}
         try:
-            command = ("git", "-c", "core.hooksPath=/dev/null", "-c", "protocol.version=2", *words)
-            done = await programs.run(command, cwd=self._folder, env=environment, umask=0o022)
+            command = ("git", "-c", "core.hooksPath=/dev/null", "-c", "protocol.version=2", *args)
+            result = await programs.run(command, cwd=self._directory, env=environment, umask=0o022)
         except FileNotFoundError:
             raise BuildError(0, f"{self._url}: a git repository needs git on this node: install it") from None
-        if done.returncode:
-            said = done.stderr.decode("utf-8", "replace").strip().splitlines()
-            raise BuildError(0, f"{self._url}: git {words[0]}: {said[-1] if said else 'failed'}")
-        return done.stdout.decode("utf-8", "replace").strip()
+        if result.returncode:
+            errors = result.stderr.decode("utf-8", "replace").strip().splitlines()
+            raise BuildError(0, f"{self._url}: git {args[0]}: {errors[-1] if errors else 'failed'}")
+        return result.stdout.decode("utf-8", "replace").strip()

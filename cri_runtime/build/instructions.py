@@ -174,14 +174,14 @@ class Maintainer(Instruction):
 
 
 def read(dockerfile: Dockerfile) -> tuple[Instruction, ...]:
-    """Convert all instructions. Raises DockerfileError with the line and the fault."""
+    """Convert all instructions. Raises DockerfileError with the line and the cause."""
     instructions = tuple(_Reader(node, dockerfile.escape).read() for node in dockerfile.nodes)
     for instruction in instructions:
         if isinstance(instruction, From):
             return instructions
         if not isinstance(instruction, Arg):
-            raise DockerfileError(instruction.line, "only ARG may stand before the first FROM")
-    raise DockerfileError(instructions[-1].line, "there is no FROM: a build begins with a base image, or FROM scratch")
+            raise DockerfileError(instruction.line, "only ARG is allowed before the first FROM")
+    raise DockerfileError(instructions[-1].line, "there is no FROM: a build starts from a base image, or FROM scratch")
 
 
 def read_triggers(texts: Sequence[str], line: int, escape: str) -> list[Instruction]:
@@ -203,24 +203,24 @@ class _Reader:
     def read(self) -> Instruction:
         reader = _READERS.get(self._node.keyword)
         if reader is None:
-            raise self._unknown()
+            raise self._unknown_instruction()
         if not self._node.text:
-            raise self._wrong("needs an argument")
+            raise self._error("requires an argument")
         for name, value in self._node.flags:
             self._flags.setdefault(name, []).append(value)
         instruction = reader(self)
         if self._flags:
-            raise self._wrong(f"does not know the flag --{next(iter(self._flags))}")
+            raise self._error(f"does not support the flag --{next(iter(self._flags))}")
         return instruction
 
-    def _unknown(self) -> DockerfileError:
+    def _unknown_instruction(self) -> DockerfileError:
         keyword = self._node.keyword
         close = get_close_matches(keyword, _READERS, 1)
-        hint = f"; did you mean {close[0]}?" if close else f"; there are {', '.join(sorted(_READERS))}"
+        hint = f"; did you mean {close[0]}?" if close else f"; valid instructions are {', '.join(sorted(_READERS))}"
         return DockerfileError(self._node.line, f"unknown instruction {keyword}{hint}")
 
-    def _wrong(self, fault: str) -> DockerfileError:
-        return DockerfileError(self._node.line, f"{self._node.keyword} {fault}")
+    def _error(self, message: str) -> DockerfileError:
+        return DockerfileError(self._node.line, f"{self._node.keyword} {message}")
 
     def _common(self) -> tuple[int, str]:
         flags = [f"--{name}={value}" if value else f"--{name}" for name, value in self._node.flags]
@@ -229,22 +229,22 @@ class _Reader:
     def _flag(self, name: str) -> str:
         values = self._flags.pop(name, [""])
         if len(values) > 1:
-            raise self._wrong(f"takes --{name} once")
+            raise self._error(f"takes --{name} only once")
         return values[0]
 
     def _switch(self, name: str) -> bool:
         """``--name``, ``--name=true`` or ``--name=false``."""
-        given = name in self._flags
+        is_present = name in self._flags
         value = self._flag(name) or "true"
         if value not in ("true", "false"):
-            raise self._wrong(f"takes --{name}=true or false, not {value}")
-        return given and value == "true"
+            raise self._error(f"takes --{name}=true or false, not {value}")
+        return is_present and value == "true"
 
     def _words(self) -> list[str]:
         try:
             return split_words(self._node.text, self._escape)
         except WordError as err:
-            raise self._wrong(f"cannot be split into words: {err}") from err
+            raise self._error(f"cannot be split into words: {err}") from err
 
     def _json(self) -> tuple[str, ...] | None:
         """The words of the exec form; None if the text is not a JSON list, and so has the shell form."""
@@ -255,7 +255,7 @@ class _Reader:
         except ValueError:
             return None
         if not all(isinstance(word, str) for word in words):
-            raise self._wrong("takes only strings in its JSON form")
+            raise self._error("takes only strings in its JSON form")
         return tuple(words)
 
     def _form(self) -> tuple[str, ...] | str:
@@ -268,10 +268,12 @@ class _Reader:
         if len(words) == 1:
             return From(*self._common(), words[0], None, platform)
         if len(words) != 3 or words[1].upper() != "AS":
-            raise self._wrong("is written FROM image or FROM image AS name")
+            raise self._error("must be FROM image or FROM image AS name")
         name = words[2].lower()
         if not _STAGE_NAME.match(name):
-            raise self._wrong(f'cannot name a stage "{words[2]}": a letter, then letters, digits, "_", "." and "-"')
+            raise self._error(
+                f'has an invalid stage name "{words[2]}": use a letter, then letters, digits, "_", "." and "-"'
+            )
         return From(*self._common(), words[0], name, platform)
 
     def arg(self) -> Instruction:
@@ -283,7 +285,7 @@ class _Reader:
 
     def _variable(self, name: str) -> str:
         if not _ARGUMENT.match(name):
-            raise self._wrong(f'cannot name a variable "{name}"')
+            raise self._error(f'has an invalid variable name "{name}"')
         return name
 
     def _pairs(self) -> tuple[tuple[str, str], ...]:
@@ -292,11 +294,11 @@ class _Reader:
         if "=" not in words[0]:
             name, *rest = self._node.text.split(maxsplit=1)
             if not rest:
-                raise self._wrong(f"needs a value: {name}=value")
+                raise self._error(f"needs a value: {name}=value")
             return ((name, rest[0]),)
         for word in words:
             if "=" not in word or word.startswith("="):
-                raise self._wrong(f'takes name=value pairs, and "{word}" is none')
+                raise self._error(f'takes name=value pairs, not "{word}"')
         return tuple((w.partition("=")[0], w.partition("=")[2]) for w in words)
 
     def env(self) -> Instruction:
@@ -308,7 +310,7 @@ class _Reader:
     def copy(self) -> Instruction:
         words = self._json() or tuple(self._words())
         if len(words) < 2:
-            raise self._wrong("needs at least one source and a target")
+            raise self._error("needs at least one source and a destination")
         names = {
             f"<<{dash}{quote}{d.name}{quote}"
             for d in self._node.heredocs
@@ -318,8 +320,8 @@ class _Reader:
         extract = self._node.keyword == "ADD"
         source = "" if extract else self._flag("from")
         if "$" in source:
-            raise self._wrong(
-                f"takes no variable for --from: begin a stage FROM {source} AS name, and copy --from=name"
+            raise self._error(
+                f"does not support variables in --from: define a stage with FROM {source} AS name, and use --from=name"
             )
         return Copy(
             *self._common(),
@@ -346,21 +348,21 @@ class _Reader:
                 if "$" not in text:  # without variables, errors can be reported before the build begins
                     parse_mount(text)
         except MountError as err:
-            raise self._wrong(str(err)) from err
+            raise self._error(str(err)) from err
         self._refuse_insecure(self._flag("security"))
         network = self._flag("network") or "default"
         if network not in NETWORKS:
-            raise self._wrong(f"takes --network={', '.join(NETWORKS)}, not {network}")
+            raise self._error(f"takes --network={', '.join(NETWORKS)}, not {network}")
         return Run(*self._common(), self._form(), self._node.heredocs, mounts, sources, network)
 
     def _refuse_insecure(self, security: str) -> None:
         if security == "insecure":
-            raise self._wrong(
-                "--security=insecure is refused: a command of a build has no more rights than any container; "
-                "what needs more is for 'ctl container run --privileged'"
+            raise self._error(
+                "--security=insecure is refused: build commands have no more privileges than other containers; "
+                "for more, use 'ctl container run --privileged'"
             )
         if security not in ("", "sandbox"):
-            raise self._wrong(f"takes --security=sandbox, not {security}")
+            raise self._error(f"takes --security=sandbox, not {security}")
 
     def command(self) -> Instruction:
         return Command(*self._common(), self._node.keyword, self._form())
@@ -368,7 +370,7 @@ class _Reader:
     def shell(self) -> Instruction:
         words = self._json()
         if not words:
-            raise self._wrong('takes the JSON form: SHELL ["/bin/sh", "-c"]')
+            raise self._error('requires the JSON form: SHELL ["/bin/sh", "-c"]')
         return Shell(*self._common(), words)
 
     def workdir(self) -> Instruction:
@@ -383,7 +385,7 @@ class _Reader:
     def volume(self) -> Instruction:
         paths = self._json() or tuple(self._words())
         if not all(paths):
-            raise self._wrong("takes paths, and one is empty")
+            raise self._error("does not accept an empty path")
         return Volume(*self._common(), paths)
 
     def stop_signal(self) -> Instruction:
@@ -394,7 +396,7 @@ class _Reader:
         if kind.upper() == "NONE":
             return Healthcheck(*self._common(), {"Test": ["NONE"]})
         if kind.upper() != "CMD" or not rest:
-            raise self._wrong("is written HEALTHCHECK NONE or HEALTHCHECK [flags] CMD command")
+            raise self._error("must be HEALTHCHECK NONE or HEALTHCHECK [flags] CMD command")
         check: dict[str, Any] = {}
         for flag, key in (
             ("interval", "Interval"),
@@ -412,19 +414,19 @@ class _Reader:
 
     def _count(self, text: str) -> int:
         if not text.isdecimal():
-            raise self._wrong(f'takes a number for --retries, not "{text}"')
+            raise self._error(f'takes a number for --retries, not "{text}"')
         return int(text)
 
     def _duration_ns(self, flag: str, text: str) -> int:
         with suppress(ValueError):
             if (nanos := parse_duration(text)) >= 0:
                 return nanos
-        raise self._wrong(f'takes a duration such as 30s for --{flag}, not "{text}"')
+        raise self._error(f'takes a duration such as 30s for --{flag}, not "{text}"')
 
     def on_build(self) -> Instruction:
         keyword = self._node.text.split()[0].upper()
         if keyword in ("ONBUILD", "FROM", "MAINTAINER"):
-            raise self._wrong(f"cannot trigger {keyword}")
+            raise self._error(f"cannot trigger {keyword}")
         flags = [f"--{name}={value}" if value else f"--{name}" for name, value in self._node.flags]
         self._flags.clear()
         documents = [f"\n{document.content}{document.name}" for document in self._node.heredocs]

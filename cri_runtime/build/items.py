@@ -93,11 +93,11 @@ class Items:
                 above = above[:-1]
             while len(above) < len(parent):
                 above = parent[: len(above) + 1]
-                there = self._stage.lookup(above)
-                if there is None:
+                existing = self._stage.lookup(above)
+                if existing is None:
                     yield self._new_directory(above)
-                elif not there.is_dir:
-                    raise UnsafeLayer(f'"/{"/".join(above)}" is no directory in the image')
+                elif not existing.is_dir:
+                    raise UnsafeLayer(f'"/{"/".join(above)}" is not a directory in the image')
             yield item
             if item.kind == "dir":
                 above = item.target
@@ -139,7 +139,7 @@ def these(items: Sequence[Item], stage: Stack) -> Items:
 
 
 def hard_links(items: Iterable[Item]) -> Iterator[tuple[Item, str]]:
-    """Yield each item with the path of the earlier item that it is a hard link to; empty if it is none."""
+    """Yield each item with the path of the earlier item that it is a hard link to; empty if there is none."""
     first: dict[tuple[int, int, int], str] = {}
     for item in items:
         inode = item.inode

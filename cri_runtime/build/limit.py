@@ -29,7 +29,7 @@ class Entry:
 
 
 def surplus(entries: Iterable[Entry], bytes_max: int) -> set[str]:
-    """The names of the least recently used entries, without which the others fit into ``bytes_max``. Pure.
+    """The names of the least recently used entries to evict so that the rest fits into ``bytes_max``. Pure.
 
     An entry that alone exceeds the limit is removed without displacing the older ones.
     """
@@ -57,7 +57,7 @@ class CacheLimit:
             await self.enforce()
 
     async def enforce(self) -> int:
-        """Remove what exceeds the limit, and return the bytes freed. A failure does not concern the caller's work."""
+        """Evict what exceeds the limit, and return the bytes freed. Errors are logged, not raised."""
         if not self.bytes_max:
             return 0
         async with self._lock:

@@ -27,7 +27,7 @@ def matches_name(pattern: str, name: str) -> bool:
 
 
 def excluded(rel: Rel, patterns: Iterable[str]) -> bool:
-    """Whether patterns exclude a path or a parent of it. The last matching pattern decides; ``!`` includes again."""
+    """Whether patterns exclude a path or one of its parents. The last match wins; ``!`` re-includes."""
     verdict = False
     for pattern in patterns:
         names = split(pattern.removeprefix("!"))

@@ -15,29 +15,29 @@ _SHIFTS = {"u": 6, "g": 3, "o": 0}
 
 
 def octal_mode(text: str) -> int | None:
-    """The mode of an octal text; None if the text has changes instead."""
+    """Parse an octal mode; None if the mode is symbolic."""
     return int(text, 8) & 0o7777 if _OCTAL.match(text) else None
 
 
 @lru_cache(512)
 def change_mode(text: str, mode: int, is_dir: bool) -> int:
-    """The new mode of a file. Raises ValueError for a text that is not a mode."""
+    """The new mode of a file. Raises ValueError if ``text`` is not a valid mode."""
     octal = octal_mode(text)
     if octal is not None:
         return octal
-    runs = bool(mode & 0o111) or is_dir
+    is_executable = bool(mode & 0o111) or is_dir
     for clause in text.split(","):
         match = _CLAUSE.match(clause)
         if match is None:
-            raise ValueError(f'"{clause}" is no mode')
+            raise ValueError(f'"{clause}" is not a valid mode')
         who = "ugo" if match[1] == "" or "a" in match[1] else match[1]
         for operator, letters in _CHANGE.findall(match[2]):
-            mode = _changed(mode, who, operator, letters, runs)
+            mode = _apply_change(mode, who, operator, letters, is_executable)
     return mode
 
 
-def _changed(mode: int, who: str, operator: str, letters: str, runs: bool) -> int:
-    """Apply one change. ``runs``: whether ``X`` sets the execute bits, because the file has one or is a directory."""
+def _apply_change(mode: int, who: str, operator: str, letters: str, is_executable: bool) -> int:
+    """Apply one change. ``is_executable``: the file has an execute bit or is a directory, so ``X`` applies."""
     mask, bits = 0, 0
     for one in who:
         mask |= _WHO[one]
@@ -46,7 +46,7 @@ def _changed(mode: int, who: str, operator: str, letters: str, runs: bool) -> in
             bits |= (mode >> _SHIFTS[letter] & 7) * 0o111
         elif letter != "X":
             bits |= _PERMISSIONS[letter]
-        elif runs or operator == "-":
+        elif is_executable or operator == "-":
             bits |= _PERMISSIONS["x"]
     if "t" in letters and who != "o":
         mask |= 0o1000

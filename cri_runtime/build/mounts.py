@@ -87,15 +87,17 @@ def parse_mounts(texts: Sequence[str], expand: Callable[[str], str] = str) -> tu
     """
     mounts = [parse_mount(text, expand) for text in texts]
     agents = [mount for mount in mounts if mount.kind == "ssh"]
-    places = {id(mount): f"{AGENT_TARGET}{number}" for number, mount in enumerate(agents)}
-    return tuple(replace(mount, target=mount.target or places.get(id(mount), "")) for mount in mounts)
+    targets = {id(mount): f"{AGENT_TARGET}{number}" for number, mount in enumerate(agents)}
+    return tuple(replace(mount, target=mount.target or targets.get(id(mount), "")) for mount in mounts)
 
 
 def source_of(text: str) -> str:
     """The stage or image in ``from`` of a mount; empty if there is none. Raises MountError."""
     name = _fields(text).get("from", "")
     if "$" in name:
-        raise MountError(f"--mount: from={name} takes no variable: begin a stage FROM {name} AS a name, and name that")
+        raise MountError(
+            f"--mount: from={name} does not support variables: define a stage with FROM {name} AS name, and use that"
+        )
     return name
 
 
@@ -104,10 +106,10 @@ def parse_mount(text: str, expand: Callable[[str], str] = str) -> RunMount:
     fields = {key: expand(value) for key, value in _fields(text).items()}
     kind = fields.get("type", "bind")
     if kind not in KINDS:
-        raise MountError(f"--mount knows the types {', '.join(KINDS)}, not {kind}")
+        raise MountError(f"--mount: type must be one of {', '.join(KINDS)}, not {kind}")
     unknown = set(fields) - _COMMON - _KEYS[kind]
     if unknown:
-        raise MountError(f"--mount=type={kind} does not know {min(unknown)}; it knows {', '.join(sorted(_KEYS[kind]))}")
+        raise MountError(f"--mount=type={kind} does not support {min(unknown)}; use {', '.join(sorted(_KEYS[kind]))}")
     target = _first(fields, "target", "dst", "destination")
     identity = fields.get("id", "")
     if kind == "secret":
@@ -121,7 +123,7 @@ def parse_mount(text: str, expand: Callable[[str], str] = str) -> RunMount:
         raise MountError(f"--mount=type={kind} needs a target" + (" or an id" if kind == "secret" else ""))
     sharing = fields.get("sharing", "shared")
     if sharing not in _SHARING:
-        raise MountError(f"--mount: sharing is {', '.join(_SHARING)}, not {sharing}")
+        raise MountError(f"--mount: sharing must be one of {', '.join(_SHARING)}, not {sharing}")
     return RunMount(
         kind,
         target,
@@ -155,7 +157,7 @@ def _flag(fields: dict[str, str], *names: str, default: bool = False) -> bool:
     if not (text := _first(fields, *names)):
         return default
     if text.lower() not in ("1", "t", "true", "0", "f", "false"):
-        raise MountError(f"--mount: {names[0]} is true or false, not {text}")
+        raise MountError(f"--mount: {names[0]} must be true or false, not {text}")
     return text.lower() in ("1", "t", "true")
 
 
@@ -168,11 +170,11 @@ def _number(fields: dict[str, str], name: str, base: int, default: int) -> int:
     try:
         return int(fields[name], base) if name in fields else default
     except ValueError:
-        raise MountError(f"--mount: {name} is a number, not {fields[name]}") from None
+        raise MountError(f"--mount: {name} must be a number, not {fields[name]}") from None
 
 
 def _size(text: str) -> int:
     try:
         return parse_size(text or "0")
     except ValueError:
-        raise MountError(f"--mount: size is bytes, or such as 64m, not {text}") from None
+        raise MountError(f"--mount: size must be bytes or a size such as 64m, not {text}") from None

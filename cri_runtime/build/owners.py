@@ -23,13 +23,13 @@ def resolve_owner(text: str, stage: Stack, line: int) -> tuple[int, int] | None:
 
 
 def _numbers(name: str, what: str, file: str, stage: Stack, line: int) -> tuple[int, int]:
-    """The id of a user and of its group. For a group, only the first number counts."""
+    """The ids of a user and of its group. For a group, only the first id is meaningful."""
     if name.isdecimal():
         return int(name), int(name)
     for fields in _rows(stage, file):
         if fields[0] == name and len(fields) > 2 and fields[2].isdecimal():
             return int(fields[2]), int(fields[3]) if fields[3:] and fields[3].isdecimal() else int(fields[2])
-    raise StepFailed(line, f'the image has no {what} "{name}" in /{file}; give its number')
+    raise StepFailed(line, f'the image has no {what} "{name}" in /{file}; use a numeric id')
 
 
 def _rows(stage: Stack, path: str) -> Iterator[list[str]]:

@@ -20,7 +20,7 @@ _HEREDOC_INSTRUCTIONS = ("RUN", "COPY", "ADD")
 _FLAG = re.compile(r"""--[a-z][a-z-]*(?:=(?:"[^"]*"|'[^']*'|[^\s"'])*)?(?:\s+|\Z)""")
 _QUOTED = re.compile(r"""(["'])(.*?)\1""")
 _UNREADABLE = re.compile("[\udc80-\udcff]")
-_NO_CHECKS = "the directive check has no effect: this builder runs no build checks"
+_NO_CHECKS = "the check directive has no effect: this builder runs no build checks"
 BYTES_MAX = 4 << 20
 
 
@@ -89,7 +89,7 @@ def _check_syntax(line: int, image: str) -> None:
     """Refuse a file for another builder. The image names of all Dockerfile frontends begin with ``dockerfile``."""
     name = image.split()[0].partition("@")[0].rpartition("/")[2].partition(":")[0]
     if not name.startswith("dockerfile"):
-        raise DockerfileError(line, f'this is written for "{image}", not for a builder of Dockerfiles')
+        raise DockerfileError(line, f'the frontend "{image}" is not supported: only Dockerfiles can be built')
 
 
 def _directives(lines: list[str]) -> dict[str, str]:
@@ -101,12 +101,12 @@ def _directives(lines: list[str]) -> dict[str, str]:
             break
         name, value = match[1].lower(), match[2]
         if name in directives:
-            raise DockerfileError(number, f"the directive {name} is given twice")
+            raise DockerfileError(number, f"the {name} directive is specified twice")
         directives[name] = value
         if name == "syntax":
             _check_syntax(number, value)
         if name == "escape" and value not in ("\\", "`"):
-            raise DockerfileError(number, f'the escape character is "\\" or "`", not "{value}"')
+            raise DockerfileError(number, f'the escape character must be "\\" or "`", not "{value}"')
     return directives
 
 
@@ -158,7 +158,7 @@ def _words(text: str, escape: str) -> list[str]:
     """Split the arguments into words, so that a quoted ``<<`` does not count as a here-document."""
     try:
         return split_words(text, escape)
-    except WordError:  # the quotes may be valid for the shell, for instance in a comment
+    except WordError:  # the quotes may be valid for the shell, for example in a comment
         return text.split()
 
 
@@ -168,7 +168,7 @@ def _heredocs(words: list[str], lines: list[str], at: int, line: int) -> tuple[t
         body: list[str] = []
         while True:
             if at >= len(lines):
-                raise DockerfileError(line, f'the here-document "{name}" has no end: no line is just {name}')
+                raise DockerfileError(line, f'the here-document "{name}" is not terminated: no line is just {name}')
             current, at = lines[at], at + 1
             if dash:
                 current = current.lstrip("\t")

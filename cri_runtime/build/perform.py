@@ -1,4 +1,4 @@
-"""Carry out the actions of a stage. Each one results in a layer, new or from the cache.
+"""Execute the actions of a stage. Each action results in a layer, new or from the cache.
 
 :mod:`.files` plans the files that an instruction adds, and the runner runs commands.
 """
@@ -31,10 +31,10 @@ from cri_runtime.linux.binfmt import can_run
 from knarr.linux import resolver
 from knarr.linux.trees import remove_tree
 
-_NO_RUN = "this runtime serves images only, and runs nothing: RUN needs python -m cri_runtime"
-_FOREIGN = (
-    "this machine ({}) runs no programs for {}: let RUN be in a stage FROM --platform=$BUILDPLATFORM, and COPY what it "
-    "made; or install an emulator that binfmt_misc starts (Debian: qemu-user-static)"
+_NO_RUN = "this runtime only serves images and cannot run commands: RUN needs python -m cri_runtime"
+_FOREIGN_ARCHITECTURE = (
+    "this node ({}) cannot run programs for {}: move RUN to a stage FROM --platform=$BUILDPLATFORM and COPY its "
+    "output, or install a binfmt_misc emulator (Debian: qemu-user-static)"
 )
 _LAST_LINES = 10
 _LAYER = "files"
@@ -43,7 +43,7 @@ _FILES_NOTED_MAX = 2000
 
 
 class Step(Protocol):
-    """The instruction whose action is carried out."""
+    """The instruction that is being executed."""
 
     @property
     def text(self) -> str:
@@ -51,14 +51,14 @@ class Step(Protocol):
 
     @property
     def place(self) -> str:
-        """Identifies the step's place in the Dockerfile. It is the same in the next build."""
+        """Identifies the step's position in the Dockerfile. It is the same in the next build."""
 
     def say(self, status: str, text: str, **more: object) -> None:
         """Report a status of this step."""
 
 
 class Performer:
-    """Carries out the actions of one stage. ``source(name, line)`` returns the chain ids of a stage or image."""
+    """Executes the actions of one stage. ``source(name, line)`` returns the chain ids of a stage or image."""
 
     def __init__(
         self,
@@ -77,10 +77,10 @@ class Performer:
         self._epoch = epoch
         self._source_chain = source
         now_ns = time.time_ns() if epoch is None else epoch * 10**9
-        self._files = Files(tools, context, now_ns, self._opened)
+        self._files = Files(tools, context, now_ns, self._open_source)
 
     async def perform(self, step: Step, action: Action, diff_ids: Sequence[Digest]) -> Record:
-        """Carry out an action on top of the layers ``diff_ids``. The record has a layer if the action changed files.
+        """Execute an action on top of the layers ``diff_ids``. The record has a layer if the action changed files.
 
         Raises BuildError, other ImageErrors, OSError.
         """
@@ -105,7 +105,7 @@ class Performer:
             stage = self._open(opened, chain_ids(diff_ids))
             return await self._layer_of(step, await self._files.copied(opened, action, stage), diff_ids, action.linked)
 
-    async def _opened(self, opened: ExitStack, name: str, line: int) -> Stack:
+    async def _open_source(self, opened: ExitStack, name: str, line: int) -> Stack:
         """The files of a stage or image."""
         return self._open(opened, await self._source_chain(name, line))
 
@@ -114,12 +114,12 @@ class Performer:
         if (epoch := self._epoch) is not None:
             items = items.changed(lambda i: replace(i, mtime_ns=min(i.mtime_ns, epoch * 10**9)))
         chain = chain_ids(diff_ids)
-        print_, noted = await asyncio.to_thread(fingerprint, items, _FILES_NOTED_MAX)
-        key = self._key(_LAYER, () if linked else chain, print_)
-        files = {f"{FILE}/{path}": digest for path, digest in noted.items()}
-        record = self._cached(step, key, {BELOW: "".join(chain[-1:]), TEXT: step.text, **files})
+        files_digest, file_digests = await asyncio.to_thread(fingerprint, items, _FILES_NOTED_MAX)
+        key = self._key(_LAYER, () if linked else chain, files_digest)
+        files = {f"{FILE}/{path}": digest for path, digest in file_digests.items()}
+        record = self._lookup_cache(step, key, {BELOW: "".join(chain[-1:]), TEXT: step.text, **files})
         if record is None:
-            record = self._recorded(await asyncio.to_thread(self._write, items), diff_ids)
+            record = self._to_record(await asyncio.to_thread(self._write, items), diff_ids)
             await asyncio.to_thread(self._tools.cache.put, key, record)
         return record
 
@@ -134,7 +134,7 @@ class Performer:
         network = self._network(action)
         async with AsyncExitStack() as used:
             mounts, marks, variables = await self._mounts(used, action)
-            what = {
+            inputs = {
                 "command": repr(action.argv) + action.script,
                 "directory": action.working_dir,
                 "user": action.user,
@@ -142,21 +142,21 @@ class Performer:
                 **{f"mount {m.target or m.env}": mark for m, mark in zip(action.mounts, marks, strict=True)},
                 **({} if network == "default" else {"network": network}),
             }
-            key = self._key("run", chain, sorted(what.items()))
-            record = self._cached(step, key, {BELOW: "".join(chain[-1:]), TEXT: step.text, **what})
+            key = self._key("run", chain, sorted(inputs.items()))
+            record = self._lookup_cache(step, key, {BELOW: "".join(chain[-1:]), TEXT: step.text, **inputs})
             if record is None:
                 environment = {**action.proxies, **action.environment, **variables}
                 hosts, shm_bytes = tuple(self._request.hosts), self._request.shm_bytes
                 action = replace(action, network=network, environment=environment, hosts=hosts, shm_bytes=shm_bytes)
-                record = await self._run_anew(step, action, chain, diff_ids, mounts)
+                record = await self._run_uncached(step, action, chain, diff_ids, mounts)
                 await asyncio.to_thread(self._tools.cache.put, key, record)
             return record
 
     def _network(self, action: RunCommand) -> str:
-        wanted = action.network if action.network != "default" else self._request.network
-        if wanted == "host" and self._request.network != "host":
-            raise StepFailed(action.line, "--network=host is only for builds that are given --network host")
-        return wanted
+        network = action.network if action.network != "default" else self._request.network
+        if network == "host" and self._request.network != "host":
+            raise StepFailed(action.line, "--network=host is only for builds with --network host")
+        return network
 
     async def _mounts(
         self, used: AsyncExitStack, action: RunCommand
@@ -185,47 +185,47 @@ class Performer:
             if mount.kind == "bind":
                 bound, mark = await self._bind(mount, action.line)
             elif mount.kind == "cache" and mount.from_:
-                bound, mark = await self._begun_cache(used, mount, action.line)
+                bound, mark = await self._seeded_cache(used, mount, action.line)
             elif mount.kind == "cache":
-                place = await used.enter_async_context(self._tools.cache_mounts.use(mount))
-                bound, mark = Bound(mount.target, place, readonly=mount.readonly), f"cache {mount.id}"
+                directory = await used.enter_async_context(self._tools.cache_mounts.use(mount))
+                bound, mark = Bound(mount.target, directory, readonly=mount.readonly), f"cache {mount.id}"
             else:
                 bound, mark = Bound(mount.target, tmpfs_bytes=mount.size_bytes), f"tmpfs {mount.size_bytes}"
             bounds.append(bound)
             marks.append(mark)
         return bounds, marks, variables
 
-    async def _begun_cache(self, used: AsyncExitStack, mount: RunMount, line: int) -> tuple[Bound, str]:
-        """The mount of a cache that begins with files of a stage or image. What commands change is kept beside them.
+    async def _seeded_cache(self, used: AsyncExitStack, mount: RunMount, line: int) -> tuple[Bound, str]:
+        """The mount of a cache that is seeded from a stage or image. Changes by commands are stored separately.
 
-        One command at a time can use it, since the kernel writes to a directory through one overlay only.
+        Only one command at a time can use it, since the kernel writes to a directory through only one overlay.
         """
         bound, mark = await self._bind(mount, line)
         cache = replace(mount, id=f"{mount.id or mount.target}\0{mark}", sharing="locked")
-        place = await used.enter_async_context(self._tools.cache_mounts.use(cache))
-        return replace(bound, kept=place), f"cache {mount.id} {mark}"
+        directory = await used.enter_async_context(self._tools.cache_mounts.use(cache))
+        return replace(bound, kept=directory), f"cache {mount.id} {mark}"
 
     async def _agent(self, used: AsyncExitStack, mount: RunMount, line: int) -> list[Bound]:
         """The mount of a socket to the user's ssh agent; empty if there is no agent and the mount permits that."""
         agent = self._request.agents.get(mount.id)
         if agent is None:
             if mount.required:
-                raise StepFailed(line, f'the ssh agent "{mount.id}" is required: give it with --ssh {mount.id}')
+                raise StepFailed(line, f'the ssh agent "{mount.id}" is required: pass it with --ssh {mount.id}')
             return []
-        folder = self._scratch(used)
-        socket = await used.enter_async_context(forwarded(agent, folder, mount.mode, (mount.uid, mount.gid)))
+        directory = self._scratch(used)
+        socket = await used.enter_async_context(forwarded(agent, directory, mount.mode, (mount.uid, mount.gid)))
         return [Bound(mount.target, socket)]
 
     def _scratch(self, opened: ExitStack | AsyncExitStack) -> Path:
         """Create an empty directory, which is removed when ``opened`` closes."""
-        folder = self._store.blobs.scratch()
-        folder.mkdir(mode=0o700)
-        opened.callback(remove_tree, folder)
-        return folder
+        directory = self._store.blobs.scratch()
+        directory.mkdir(mode=0o700)
+        opened.callback(remove_tree, directory)
+        return directory
 
     def _secret(self, mount: RunMount, line: int) -> bytes | None:
         if mount.required and mount.id not in self._request.secrets:
-            raise StepFailed(line, f'the secret "{mount.id}" is required: give it with --secret id={mount.id},src=FILE')
+            raise StepFailed(line, f'the secret "{mount.id}" is required: pass it with --secret id={mount.id},src=FILE')
         return self._request.secrets.get(mount.id)
 
     async def _bind(self, mount: RunMount, line: int) -> tuple[Bound, str]:
@@ -248,7 +248,7 @@ class Performer:
                 mark = await asyncio.to_thread(fingerprint_of, stack, place)
             return Bound(mount.target, layers=layers, inside="/".join(place), readonly=mount.readonly), mark
 
-    async def _run_anew(
+    async def _run_uncached(
         self,
         step: Step,
         action: RunCommand,
@@ -263,7 +263,7 @@ class Performer:
         if not lower:
             raise StepFailed(action.line, "RUN in an empty image: there is nothing to run; COPY a program first")
         if action.architecture and not can_run(action.architecture):
-            raise StepFailed(action.line, _FOREIGN.format(Platform.host(), action.architecture))
+            raise StepFailed(action.line, _FOREIGN_ARCHITECTURE.format(Platform.host(), action.architecture))
         last: list[str] = []
 
         def output(line: str, is_stderr: bool) -> None:
@@ -273,43 +273,43 @@ class Performer:
         if action.network == "default" and (missing := resolver.read_for_pods().missing):
             step.say("warning", missing)
         try:
-            async with self._tools.runner.run(action, lower, output, mounts) as ran:
-                if ran.exit_code:
-                    step.say("exited", "", command=action.argv, exit_code=ran.exit_code)
-                    failure = StepFailed(action.line, _exit_text(action, ran.exit_code, last))
-                    await self._look_around(step, ran, failure)
+            async with self._tools.runner.run(action, lower, output, mounts) as result:
+                if result.exit_code:
+                    step.say("exited", "", command=action.argv, exit_code=result.exit_code)
+                    failure = StepFailed(action.line, _exit_text(action, result.exit_code, last))
+                    await self._offer_debug_shell(step, result, failure)
                     raise failure
                 targets = [mount.target for mount in mounts]
-                layer = await asyncio.to_thread(layer_of, self._store.blobs, ran.upper, lower, targets, self._epoch)
+                layer = await asyncio.to_thread(layer_of, self._store.blobs, result.upper, lower, targets, self._epoch)
         except RunError as err:
-            raise StepFailed(action.line, f"cannot run {_shown(action)}: {err}") from err
-        return Record(self._now) if layer is None else self._recorded(layer, diff_ids)
+            raise StepFailed(action.line, f"cannot run {_format_command(action)}: {err}") from err
+        return Record(self._now) if layer is None else self._to_record(layer, diff_ids)
 
-    async def _look_around(self, step: Step, ran: Ran, failure: StepFailed) -> None:
+    async def _offer_debug_shell(self, step: Step, result: Ran, failure: StepFailed) -> None:
         """Offer a shell in the container of a failed command, if the request asks for one."""
-        if self._request.on_error is None or ran.shell is None:
+        if self._request.on_error is None or result.shell is None:
             return
         step.say("failed", str(failure))
         try:
-            await self._request.on_error(ran.shell)
+            await self._request.on_error(result.shell)
         except RunError as err:
-            step.say("warning", f"no shell: {err}")
+            step.say("warning", f"cannot open a shell: {err}")
 
     # --- shared
 
-    def _key(self, kind: str, chain: Sequence[Digest], what: object) -> str:
+    def _key(self, kind: str, chain: Sequence[Digest], inputs: object) -> str:
         epoch = [] if self._epoch is None else [self._epoch]  # it changes the times in the layer
-        return BuildCache.key(kind, chain[-1:], what, *epoch)
+        return BuildCache.key(kind, chain[-1:], inputs, *epoch)
 
-    def _recorded(self, layer: WrittenLayer, diff_ids: Sequence[Digest]) -> Record:
+    def _to_record(self, layer: WrittenLayer, diff_ids: Sequence[Digest]) -> Record:
         return Record(self._now, layer.descriptor, layer.diff_id, chain_ids([*diff_ids, layer.diff_id])[-1])
 
-    def _cached(self, step: Step, key: str, parts: Mapping[str, str]) -> Record | None:
+    def _lookup_cache(self, step: Step, key: str, parts: Mapping[str, str]) -> Record | None:
         """The cache's record, if the cache may be used and the layer is in the store. Report a miss with its reason."""
-        before = self._tools.cache.note(step.place, _shortened(parts))
+        before = self._tools.cache.note(step.place, _hash_inputs(parts))
         record = self._tools.cache.get(key) if self._request.use_cache else None
         if record is None or (record.layer is not None and record.layer.digest not in self._store.blobs):
-            step.say("missed", why(before, _shortened(parts), self._request.use_cache))
+            step.say("missed", why(before, _hash_inputs(parts), self._request.use_cache))
             return None
         self._tools.cache.touch(key)
         step.say("cached", "")
@@ -323,7 +323,7 @@ class Performer:
         return Stack([opened.enter_context(Tree(path)) for path in self._paths(chain)])
 
 
-def _shortened(parts: Mapping[str, str]) -> dict[str, str]:
+def _hash_inputs(parts: Mapping[str, str]) -> dict[str, str]:
     """Replace the values of inputs by their digests before storing them: they may be secret or long."""
     return {
         key: value if key == TEXT else Digest.of(value.encode("utf-8", "surrogateescape"))
@@ -331,14 +331,14 @@ def _shortened(parts: Mapping[str, str]) -> dict[str, str]:
     }
 
 
-def _shown(action: RunCommand) -> str:
+def _format_command(action: RunCommand) -> str:
     """The command as shown to users: the text for the shell, or the words."""
     return f'"{action.argv[-1] if action.shell else " ".join(action.argv)}"'
 
 
 def _exit_text(action: RunCommand, code: int, last: Sequence[str]) -> str:
-    said = "".join(f"\n    {line}" for line in last)
-    return f"{_shown(action)} ended with exit code {code}{'; its last output:' if said else ''}{said}"
+    output = "".join(f"\n    {line}" for line in last)
+    return f"{_format_command(action)} exited with code {code}{'; last output:' if output else ''}{output}"
 
 
 __all__ = ["BuildError", "Performer", "Step"]

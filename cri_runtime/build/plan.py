@@ -46,7 +46,7 @@ class Plan:
 
     @property
     def images(self) -> list[str]:
-        """The images that the stages begin with, or take files from."""
+        """The images that the stages are based on, or take files from."""
         stages, names = {stage.number: stage for stage in self.stages}, []
         for stage in self.stages:
             sources = [name for instruction in stage.instructions for name in _sources(instruction)]
@@ -56,7 +56,7 @@ class Plan:
 
 
 def platform_args(platform: Platform) -> dict[str, str]:
-    """The predefined arguments about the target's and this machine's platform."""
+    """The predefined arguments for the target platform and the build platform."""
     host = Platform.host()
     return {
         **{f"TARGET{key}": value for key, value in _platform_parts(platform)},
@@ -91,25 +91,25 @@ def plan_build(
     automatic["TARGETSTAGE"] = target or (names and names[-1]) or "default"
     global_args = _global_args(instructions, build_args, automatic, escape)
     stages = _stages(instructions, global_args, escape, contexts)
-    wanted = _target(stages, target)
+    target_stage = _target(stages, target)
     declared = {name for i in instructions if isinstance(i, Arg) for name, _ in i.pairs}
     return Plan(
-        tuple(stages[number] for number in sorted(_needed(stages, wanted, escape))),
+        tuple(stages[number] for number in sorted(_needed(stages, target_stage, escape))),
         global_args,
         tuple(sorted(set(build_args) - declared - _PREDEFINED - set(automatic))),
     )
 
 
 def _global_args(
-    instructions: Sequence[Instruction], given: Mapping[str, str], automatic: Mapping[str, str], escape: str
+    instructions: Sequence[Instruction], build_args: Mapping[str, str], automatic: Mapping[str, str], escape: str
 ) -> dict[str, str]:
-    values = {name: given.get(name, value) for name, value in automatic.items()}
+    values = {name: build_args.get(name, value) for name, value in automatic.items()}
     for instruction in instructions:
         if isinstance(instruction, From):
             break
         for name, default in instruction.pairs if isinstance(instruction, Arg) else ():
-            if name in given:
-                values[name] = given[name]
+            if name in build_args:
+                values[name] = build_args[name]
             elif default is not None:
                 values[name] = _expand(default, values, escape, instruction.line)
     return values
@@ -141,7 +141,7 @@ def _stages(
 def _base(begin: From, earlier: Sequence[Stage], args: Mapping[str, str], escape: str) -> int | str:
     image = _expand(begin.image, args, escape, begin.line)
     if not image:
-        raise PlanError(begin.line, f"FROM {begin.image} is empty: give the variable a value with ARG or --build-arg")
+        raise PlanError(begin.line, f"FROM {begin.image} is empty: set the variable with ARG or --build-arg")
     named = next((stage for stage in earlier if stage.name == image.lower()), None)
     return image if named is None else named.number
 
@@ -165,23 +165,23 @@ def _target(stages: Sequence[Stage], target: str) -> Stage:
             return stage
     names = [stage.name for stage in stages if stage.name]
     close = get_close_matches(target.lower(), names, 1)
-    hint = f"; did you mean {close[0]}?" if close else f"; there are {', '.join(names) or 'no named stages'}"
+    hint = f"; did you mean {close[0]}?" if close else f"; it has {', '.join(names) or 'no named stages'}"
     raise PlanError(0, f'the Dockerfile has no stage "{target}"{hint}')
 
 
-def _needed(stages: Sequence[Stage], wanted: Stage, escape: str) -> set[int]:
+def _needed(stages: Sequence[Stage], target: Stage, escape: str) -> set[int]:
     needed: set[int] = set()
-    todo = [wanted.number]
+    todo = [target.number]
     by_number = {stage.number: stage for stage in stages}
     while todo:
         number = todo.pop()
         if number not in needed:
             needed.add(number)
-            todo += _uses(by_number[number], by_number, escape)
+            todo += _dependencies(by_number[number], by_number, escape)
     return needed
 
 
-def _uses(stage: Stage, stages: Mapping[int, Stage], escape: str) -> Iterator[int]:
+def _dependencies(stage: Stage, stages: Mapping[int, Stage], escape: str) -> Iterator[int]:
     triggered: list[Instruction] = []
     if isinstance(stage.base, int):
         yield stage.base

@@ -43,23 +43,23 @@ log = logging.getLogger(__name__)
 _HOSTNAME = "build"
 _DEFAULT_SHELL = ("/bin/sh",)
 _LINE_BYTES_MAX = 64 << 10
-"""Longer lines are reported in pieces."""
+"""Longer lines are reported in chunks."""
 _READ_BYTES = 64 << 10
 
 
 class PodRunner:
     """Implements :class:`cri_runtime.build.runner.Runner`."""
 
-    def __init__(self, world: World) -> None:
-        self._world = world
-        digest = hashlib.sha256(os.fsencode(world.root)).hexdigest()
+    def __init__(self, runtime: World) -> None:
+        self._world = runtime
+        digest = hashlib.sha256(os.fsencode(runtime.root)).hexdigest()
         self.cgroup = f"/knarr-build-{digest[:8]}"
         """The parent cgroup of all commands of this runtime directory. It exists only while a command runs."""
 
     @classmethod
-    def after_recovery(cls, world: World) -> "PodRunner":
+    def after_recovery(cls, runtime: World) -> "PodRunner":
         """Create the runner after a restart of the runtime, and clean up the builds of a killed runtime first."""
-        runner = cls(world)
+        runner = cls(runtime)
         runner._discard_leftovers()
         return runner
 
@@ -101,9 +101,9 @@ class _Run:
     """The pod of one command."""
 
     def __init__(
-        self, world: World, cgroup: str, command: RunCommand, lower: Sequence[Path], mounts: Sequence[Bound]
+        self, runtime: World, cgroup: str, command: RunCommand, lower: Sequence[Path], mounts: Sequence[Bound]
     ) -> None:
-        self._world = world
+        self._world = runtime
         self._command = command
         self._lower = lower
         self._mounts = mounts
@@ -112,8 +112,8 @@ class _Run:
         # Command and shell have separate cgroups: Linux 6.18 was seen to kill new processes at once in a cgroup that
         # cgroup.kill has emptied.
         self._cgroups = {self.id: cgroup, self._shell_id: f"{cgroup}-shell"}
-        self.home = world.container_home(self.id)
-        self._state = world.sandbox_state(self.id)
+        self.home = runtime.container_home(self.id)
+        self._state = runtime.sandbox_state(self.id)
         self._shared = self._state / SHARED
         self._supervisor: Supervisor | None = None
         self._binds: list[Mount] = []
@@ -130,18 +130,20 @@ class _Run:
     async def _set_up(self) -> None:
         """Create everything that :meth:`clean_up` removes.
 
-        It must run to its end even if the build is cancelled: :meth:`clean_up` would not know what a process or thread
-        is still about to create.
+        It must run to completion even if the build is cancelled: :meth:`clean_up` would not know what a process or
+        thread is still about to create.
         """
         for name in ("upper", "work"):
             (self.home / name).mkdir(parents=True)
         self._state.mkdir(parents=True, mode=0o700)
         pod = self._pod()
-        self._supervisor = await Supervisor.start(self._world.zygote, pod, self._state, self._on_event, self._on_end)
+        self._supervisor = await Supervisor.start(
+            self._world.zygote, pod, self._state, self._on_event, self._on_supervisor_exit
+        )
         self._write_files(())
         await self._attach()
-        wanted = [*self._mounts, *_script(self._command)]
-        self._binds = await asyncio.to_thread(make_binds, wanted, self.home, self._state)
+        mounts = [*self._mounts, *_script(self._command)]
+        self._binds = await asyncio.to_thread(make_binds, mounts, self.home, self._state)
 
     async def shell(self) -> Shell:
         """Start a shell as another container of the pod, with the same layers (:data:`.runner.OpenShell`)."""
@@ -156,7 +158,7 @@ class _Run:
         read, write = os.pipe2(os.O_CLOEXEC)
         os.set_blocking(read, False)
         try:
-            ended = await self._start(name, config, attach=["stdout"], fds=[write])
+            exited = await self._start(name, config, attach=["stdout"], fds=[write])
             _, (terminal,) = await self._supervisor.request(
                 "attach", container=name, stdout=False, stderr=False, stdin=True
             )
@@ -166,10 +168,10 @@ class _Run:
         finally:
             os.close(write)
         os.set_blocking(terminal, False)
-        return _Shell(read, terminal, ended)
+        return _Shell(read, terminal, exited)
 
     async def _attach(self) -> None:
-        """Give the pod a network, unless the command wants none or the host's."""
+        """Give the pod a network, unless the command requests none or the host's."""
         if self._command.network == "default":
             identity = PodIdentity("knarr-build", "build", self.id)
             network = await self._world.network.attach(self.id, self._state / NETNS, identity, [])
@@ -182,7 +184,7 @@ class _Run:
         try:
             await self._world.network.detach(self.id, netns if netns.exists() else None)
         except NetworkError as err:
-            log.warning("cannot free the network of a build", extra={"sandbox": self.id[:13], "cause": str(err)})
+            log.warning("cannot release the network of a build", extra={"sandbox": self.id[:13], "cause": str(err)})
 
     async def _start(
         self, name: str, config: cri.ContainerConfig, attach: Sequence[str], fds: Sequence[int]
@@ -195,10 +197,10 @@ class _Run:
         document["cgroup"] = spec.joining(self._world.cgroups.create(cgroup, limits))
         document["process"]["apparmor"] = await self._world.apparmor.default()
         write_spec(self.home, document)
-        ended = self._exits[name] = asyncio.get_running_loop().create_future()
+        exited = self._exits[name] = asyncio.get_running_loop().create_future()
         try:
             await self._supervisor.request("start", fds, container=name, directory=str(self.home), attach=[*attach])
-            return ended
+            return exited
         except PodError as err:
             self._exits.pop(name, None)
             error = {key: getattr(err, key, "") for key in ("step", "errno", "path", "text")}
@@ -207,20 +209,20 @@ class _Run:
     def _on_event(self, event: dict[str, Any]) -> None:
         if event["event"] != "exited":
             return
-        ended = self._exits.pop(event["container"], None)
-        if ended is not None and not ended.done():  # cancelling the build cancels the future
-            ended.set_result(int(event["status"]["exit_code"]))
+        exited = self._exits.pop(event["container"], None)
+        if exited is not None and not exited.done():  # cancelling the build cancels the future
+            exited.set_result(int(event["status"]["exit_code"]))
 
-    def _on_end(self) -> None:
-        for ended in self._exits.values():
-            if not ended.done():
-                ended.set_exception(RunError("the supervisor of the command died"))
+    def _on_supervisor_exit(self) -> None:
+        for exited in self._exits.values():
+            if not exited.done():
+                exited.set_exception(RunError("the supervisor of the command died"))
         self._exits.clear()
 
     def _write_files(self, ips: Sequence[str]) -> None:
         (self._shared / "hostname").write_text(f"{_HOSTNAME}\n")
-        more = "".join(f"{address}\t{name}\n" for name, address in self._command.hosts)
-        (self._shared / "hosts").write_text(files.hosts(ips, _HOSTNAME) + more)
+        extra_hosts = "".join(f"{address}\t{name}\n" for name, address in self._command.hosts)
+        (self._shared / "hosts").write_text(files.hosts(ips, _HOSTNAME) + extra_hosts)
         (self._shared / "resolv.conf").write_text(files.node_resolv_conf(self._command.network == "host"))
 
     def _pod(self) -> dict[str, Any]:
@@ -247,7 +249,7 @@ class _Run:
         return config
 
     def _spec(self, name: str, config: cri.ContainerConfig) -> Spec:
-        """The container's specification, as for an equal CRI request, with the mounts of RUN."""
+        """The container's spec, as for the equivalent CRI request, with the mounts of RUN."""
         places = spec.Places(
             self.home,
             self._shared,
@@ -297,13 +299,13 @@ class _Run:
 class _Shell(Session):
     """A session on a container's terminal. Its output is read from ``output``, beginning with the first byte."""
 
-    def __init__(self, output: int, terminal: int, ended: "asyncio.Future[int]") -> None:
+    def __init__(self, output: int, terminal: int, exited: "asyncio.Future[int]") -> None:
         super().__init__((terminal, output, None), terminal)
-        self._ended = ended
+        self._ended = exited
         self._closed = asyncio.Event()
 
     async def wait(self) -> int:
-        """Wait for the shell's end, and return its exit code."""
+        """Wait for the shell to exit, and return its exit code."""
         return await asyncio.shield(self._ended)
 
     def close(self) -> None:
@@ -329,7 +331,7 @@ _NO_LIMITS = cri.LinuxContainerResources()
 async def _lines(output: Output) -> AsyncIterator[list[int]]:
     """Create two pipes for a command, and pass each line written to them to ``output``.
 
-    The block's value is their write ends. At the end of the block, wait until the command has closed them too.
+    Yields their write ends. When the block exits, waits until the command has closed them too.
     """
     loop = asyncio.get_running_loop()
     pipes = [os.pipe2(os.O_CLOEXEC) for _ in range(2)]
@@ -357,13 +359,13 @@ class _LineReader:
     def __init__(self, fd: int, output: Output, is_stderr: bool) -> None:
         self.fd = fd
         self.ended: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        """Done when the end of the pipe was read."""
+        """Done at EOF."""
         self._output = output
         self._is_stderr = is_stderr
         self._rest = b""
 
     def read(self) -> None:
-        """Read one piece from the pipe. The event loop calls this again for more, after it has served others."""
+        """Read one chunk from the pipe. The event loop calls this again for more, after it has served other tasks."""
         try:
             data = os.read(self.fd, _READ_BYTES)
         except BlockingIOError:

@@ -51,7 +51,7 @@ class BuildRequest:
     contexts: Mapping[str, str] = field(default_factory=dict)
     """Named contexts: images by lower-case name. In the Dockerfile these names override stages and images."""
     hosts: Sequence[tuple[str, str]] = ()
-    """More names and their addresses for /etc/hosts of RUN."""
+    """Extra names and addresses for /etc/hosts of RUN."""
     shm_bytes: int = 0
     """The size of /dev/shm of RUN; 0: that of a pod."""
     no_cache_stages: Sequence[str] = ()

@@ -15,7 +15,7 @@ Output = Callable[[str, bool], None]
 
 
 class Shell(Session, Protocol):
-    """A shell on a terminal, in the container of a failed command. It ends with that container at the latest."""
+    """A shell on a terminal, in the container of a failed command. It exits with that container at the latest."""
 
     async def closed(self) -> None:
         """Wait until the shell is closed."""
@@ -27,7 +27,7 @@ OpenShell = Callable[[], Awaitable[Shell]]
 
 @dataclass(frozen=True)
 class Ran:
-    """A command that has ended."""
+    """The result of a command that has exited."""
 
     exit_code: int
     upper: Path
@@ -46,7 +46,7 @@ class Runner(Protocol):
     def run(
         self, command: RunCommand, lower: Sequence[Path], output: Output, mounts: Sequence[Bound] = ()
     ) -> AbstractAsyncContextManager[Ran]:
-        """Run a command to its end in the layers ``lower`` (topmost first). Cancelling kills it.
+        """Run a command to completion in the layers ``lower`` (topmost first). Cancelling kills it.
 
         Raises RunError, OSError.
         """

@@ -1,6 +1,6 @@
 """Build the stages of a plan, in parallel where they are independent.
 
-:mod:`.state` defines what an instruction means, and :mod:`.perform` carries out its action.
+:mod:`.state` defines what an instruction means, and :mod:`.perform` executes its action.
 """
 
 import asyncio
@@ -32,12 +32,12 @@ from cri_runtime.images.store import Hold
 from cri_runtime.images.tree import Tree
 
 _EPOCH_ARG = "SOURCE_DATE_EPOCH"
-_EPOCH_DIGITS_MAX = 11  # the year 5138; Python's end in 9999
+_EPOCH_DIGITS_MAX = 11  # the year 5138; Python's dates end in 9999
 
 
 @dataclass(frozen=True)
 class _Step:
-    """An instruction that is being carried out."""
+    """An instruction that is being executed."""
 
     text: str
     place: str
@@ -51,7 +51,7 @@ class _Step:
 
 
 @dataclass
-class _Built:
+class _StageResult:
     """The current state of a stage, and its layers so far."""
 
     state: StageState
@@ -70,7 +70,7 @@ class Stages:
         self,
         tools: Tools,
         request: BuildRequest,
-        arrangement: plan.Plan,
+        build_plan: plan.Plan,
         context: Tree,
         hold: Hold,
         report: Report,
@@ -80,15 +80,15 @@ class Stages:
         self._tools = tools
         self._store = tools.store
         self._request = request
-        self._plan = arrangement
+        self._plan = build_plan
         self._context = context
         self._hold = hold
         self._report = report
         self._platform = platform
         self._escape = escape
-        self._built: dict[int, asyncio.Future[_Built]] = {}
-        self._begun = 0
-        self._steps = sum(1 + len(stage.instructions) for stage in arrangement.stages)
+        self._built: dict[int, asyncio.Future[_StageResult]] = {}
+        self._steps_started = 0
+        self._steps = sum(1 + len(stage.instructions) for stage in build_plan.stages)
         epoch = request.build_args.get(_EPOCH_ARG)
         self._now = _timestamp(epoch)
         self._epoch = int(epoch) if epoch else None
@@ -103,13 +103,13 @@ class Stages:
         last = self._built[self._plan.stages[-1].number].result()
         config = last.state.config
         config = replace(config, labels={**config.labels, **self._request.labels})
-        return self._dated(config), last.layers
+        return self._set_created_time(config), last.layers
 
     async def _finish(self, stage: plan.Stage) -> None:
-        """Build a stage, and let the stages that wait for it continue. The first failure ends the build."""
+        """Build a stage, and unblock the stages that wait for it. The first failure aborts the build."""
         self._built[stage.number].set_result(await self._stage(stage))
 
-    def _dated(self, config: ImageConfig) -> ImageConfig:
+    def _set_created_time(self, config: ImageConfig) -> ImageConfig:
         """Set the creation time to that of the first build with the same content, so that repeated builds are equal."""
         key = BuildCache.key("image", Digest.of(config.to_bytes()))
         record = self._tools.cache.get(key) if self._may_use_cache else None
@@ -126,7 +126,7 @@ class Stages:
     def _may_use_cache(self) -> bool:
         return self._request.use_cache and _EPOCH_ARG not in self._request.build_args
 
-    async def _stage(self, stage: plan.Stage) -> _Built:
+    async def _stage(self, stage: plan.Stage) -> _StageResult:
         built = await self._begin(stage)
         instructions = [*self._triggers(stage, built.state.config), *stage.instructions]
         built.state = begin(built.state)
@@ -137,13 +137,13 @@ class Stages:
         request = self._request
         if stage.name in request.no_cache_stages:
             request = replace(request, use_cache=False)
-        performer = Performer(self._tools, request, self._context, self._now, self._epoch, source)
+        executor = Performer(self._tools, request, self._context, self._now, self._epoch, source)
         for position, instruction in enumerate(instructions):
             names = (*self._request.tags[:1], self._request.target, stage.title, str(position))
             place = " ".join(names if self._platform == Platform.host() else (*names, str(self._platform)))
-            step, began = self._announce(stage, instruction.line, instruction.text, place), time.monotonic()
-            await self._instruction(built, instruction, performer, step)
-            step.say("ended", f"{time.monotonic() - began:.1f}")
+            step, start = self._announce(stage, instruction.line, instruction.text, place), time.monotonic()
+            await self._instruction(built, instruction, executor, step)
+            step.say("ended", f"{time.monotonic() - start:.1f}")
         return built
 
     async def _source(self, stage: plan.Stage, name: str, line: int) -> Sequence[Digest]:
@@ -155,19 +155,19 @@ class Stages:
         image = await self._image(name, line)
         return [layer.chain_id for layer in image.layers]
 
-    async def _begin(self, stage: plan.Stage) -> _Built:
+    async def _begin(self, stage: plan.Stage) -> _StageResult:
         self._announce(
             stage, stage.line, f"FROM {self._title(stage.base)}" + (f" AS {stage.name}" if stage.name else "")
         )
         if isinstance(stage.base, int):
             base = await self._built[stage.base]
             state = self._state(base.state.config, base.state.variables)
-            return _Built(state, [*base.layers])
+            return _StageResult(state, [*base.layers])
         if stage.base == plan.SCRATCH:
             config = ImageConfig(**vars(self._platform))
-            return _Built(self._state(config), [])
+            return _StageResult(self._state(config), [])
         image = await self._image(stage.base, stage.line, stage.platform)
-        return _Built(self._state(image.config), [layer.descriptor for layer in image.layers])
+        return _StageResult(self._state(image.config), [layer.descriptor for layer in image.layers])
 
     def _title(self, base: int | str) -> str:
         if isinstance(base, str):
@@ -179,15 +179,17 @@ class Stages:
         return StageState(config, self._request.build_args, self._plan.global_args, self._escape, variables or {})
 
     async def _image(self, reference: str, line: int, platform: str = "") -> Image:
-        meant = self._request.contexts.get(reference.lower().removesuffix(":latest"), reference)
-        is_id = meant != reference and meant.startswith("sha256:")  # a named context from files, not in any registry
+        resolved = self._request.contexts.get(reference.lower().removesuffix(":latest"), reference)
+        is_id = resolved != reference and resolved.startswith(
+            "sha256:"
+        )  # a named context from files, not in any registry
         try:
-            wanted = Platform.parse(platform) if platform else self._platform
-            image = await self._tools.base(meant, wanted, self._request.pull and not is_id)
+            requested = Platform.parse(platform) if platform else self._platform
+            image = await self._tools.base(resolved, requested, self._request.pull and not is_id)
         except ImageError as err:
             raise BuildError(line, f"{reference}: {err}") from err
-        if image.config.architecture and not image.config.platform.fits(wanted) and not is_id:
-            text = f"{reference} is here for {image.config.platform}, and no registry has it for {wanted}"
+        if image.config.architecture and not image.config.platform.fits(requested) and not is_id:
+            text = f"the local image {reference} is for {image.config.platform}, and no registry has it for {requested}"
             self._report("", "warning", text)
         await self._hold(d for layer in image.layers for d in (layer.descriptor.digest, layer.chain_id))
         await self._store.lower_dirs(image.id)
@@ -200,17 +202,19 @@ class Stages:
         return triggered
 
     def _announce(self, stage: plan.Stage, line: int, text: str, place: str = "") -> _Step:
-        self._begun += 1
-        step = _Step(text, place, f"{self._begun}/{self._steps}", self._report)
+        self._steps_started += 1
+        step = _Step(text, place, f"{self._steps_started}/{self._steps}", self._report)
         step.say("running", text, stage=stage.title, line=line)
         return step
 
-    async def _instruction(self, built: _Built, instruction: Instruction, performer: Performer, step: _Step) -> None:
+    async def _instruction(
+        self, built: _StageResult, instruction: Instruction, executor: Performer, step: _Step
+    ) -> None:
         built.state, action = apply(built.state, instruction)
         record = Record(EPOCH)
         if action is not None:
             try:
-                record = await performer.perform(step, action, built.state.config.diff_ids)
+                record = await executor.perform(step, action, built.state.config.diff_ids)
                 await self._push_layer(built, record)
             except StepFailed:
                 raise
@@ -222,7 +226,7 @@ class Stages:
         entry = HistoryEntry(EPOCH if empty else record.created, instruction.text, empty_layer=empty)
         built.state = built.state.change(history=(*built.state.config.history, entry))
 
-    async def _push_layer(self, built: _Built, record: Record) -> None:
+    async def _push_layer(self, built: _StageResult, record: Record) -> None:
         if record.layer is None or record.diff_id is None:
             return
         diff_ids = (*built.state.config.diff_ids, record.diff_id)
@@ -235,6 +239,6 @@ class Stages:
 
 def _timestamp(epoch: str | None) -> str:
     if epoch is not None and not (epoch.isdecimal() and len(epoch) <= _EPOCH_DIGITS_MAX):
-        raise PlanError(0, f'{_EPOCH_ARG} is a number of seconds since 1970, not "{epoch}"')
+        raise PlanError(0, f'{_EPOCH_ARG} must be a number of seconds since 1970, not "{epoch}"')
     seconds = int(epoch) if epoch is not None else time.time()
     return datetime.fromtimestamp(seconds, UTC).strftime("%Y-%m-%dT%H:%M:%SZ")

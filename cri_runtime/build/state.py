@@ -1,6 +1,6 @@
 """Apply instructions to the image's config, and decide which actions in the file system they need. Pure.
 
-``apply(state, instruction)`` returns the next state and at most one action, which :mod:`.perform` carries out.
+``apply(state, instruction)`` returns the next state and at most one action, which :mod:`.perform` executes.
 """
 
 from collections.abc import Callable, Mapping
@@ -107,7 +107,7 @@ class RunCommand:
     architecture: str = ""
     """The architecture of the image's programs; empty if unknown."""
     hosts: tuple[tuple[str, str], ...] = ()
-    """More names and their addresses for /etc/hosts. The cache ignores them, and ``shm_bytes``."""
+    """Extra names and addresses for /etc/hosts. The cache ignores them, and ``shm_bytes``."""
     shm_bytes: int = 0
 
 
@@ -148,8 +148,8 @@ def begin(state: StageState) -> StageState:
     env = state.config.env
     if "PATH" not in state.config.environment:
         env = (*env, f"PATH={DEFAULT_PATH}")
-    begun = state.change(env=env, on_build=())
-    return replace(begun, variables={**state.variables, **begun.config.environment})
+    initial = state.change(env=env, on_build=())
+    return replace(initial, variables={**state.variables, **initial.config.environment})
 
 
 def apply(state: StageState, instruction: Instruction) -> Step:
@@ -214,8 +214,8 @@ def _document(state: StageState, document: Heredoc) -> str:
 def _target(state: StageState, path: str) -> str:
     """The absolute path of a target. It ends in ``/`` if the text marks a directory."""
     absolute = _absolute(state, path)
-    says_directory = path.endswith("/") or path.rpartition("/")[2] in (".", "..")
-    return absolute + "/" if says_directory and absolute != "/" else absolute
+    is_directory = path.endswith("/") or path.rpartition("/")[2] in (".", "..")
+    return absolute + "/" if is_directory and absolute != "/" else absolute
 
 
 def _mode(state: StageState, i: Copy) -> str | None:
@@ -231,13 +231,13 @@ def _mode(state: StageState, i: Copy) -> str | None:
 def _absolute(state: StageState, path: str) -> str:
     """The absolute path of ``path``, which is relative to the working directory, without ``.`` and ``..``."""
     base = "" if path.startswith("/") else state.config.working_dir or "/"
-    done: list[str] = []
+    components: list[str] = []
     for name in f"{base}/{path}".split("/"):
         if name == "..":
-            del done[-1:]
+            del components[-1:]
         elif name not in ("", "."):
-            done.append(name)
-    return "/" + "/".join(done)
+            components.append(name)
+    return "/" + "/".join(components)
 
 
 def _run(state: StageState, i: Run) -> Step:
@@ -248,7 +248,7 @@ def _run(state: StageState, i: Run) -> Step:
     else:
         argv = (SCRIPT_PATH,) if script else (*_shell(state), _script(i.command, i.documents))
     config = state.config
-    mounts = tuple(_placed(state, mount) for mount in parse_mounts(i.mounts, state.expand))
+    mounts = tuple(_resolve_target(state, mount) for mount in parse_mounts(i.mounts, state.expand))
     directory = config.working_dir or "/"
     return state, RunCommand(
         i.line,
@@ -265,17 +265,17 @@ def _run(state: StageState, i: Run) -> Step:
     )
 
 
-def _proxies(given: Mapping[str, str]) -> dict[str, str]:
+def _proxies(build_args: Mapping[str, str]) -> dict[str, str]:
     """The proxies among the build arguments, in upper and lower case, since programs differ in which they read."""
-    proxies = {name: value for name, value in given.items() if name in PROXY_ARGS and value}
+    proxies = {name: value for name, value in build_args.items() if name in PROXY_ARGS and value}
     return {other: value for name, value in proxies.items() for other in (name.upper(), name.lower())} | proxies
 
 
-def _placed(state: StageState, mount: RunMount) -> RunMount:
+def _resolve_target(state: StageState, mount: RunMount) -> RunMount:
     """Make the target of a mount absolute. A secret that is only a variable has no target."""
     target = _absolute(state, mount.target) if mount.target else ""
     if target == "/":
-        raise MountError(f"--mount=type={mount.kind} cannot hide the whole image: give it a target")
+        raise MountError(f"--mount=type={mount.kind} cannot be mounted on /: specify a target")
     return replace(mount, target=target)
 
 
@@ -310,7 +310,7 @@ def _command(state: StageState, i: Command) -> Step:
     return state.change(entrypoint=words, cmd=cmd), None
 
 
-def _shell_changed(state: StageState, i: Shell) -> Step:
+def _set_shell(state: StageState, i: Shell) -> Step:
     return state.change(shell=i.command), None
 
 
@@ -336,8 +336,8 @@ def _ports(line: int, text: str) -> list[str]:
     numbers, _, protocol = text.rpartition(":")[2].partition("/")
     first, _, last = numbers.partition("-")
     last = last or first
-    good = first.isdecimal() and last.isdecimal() and 0 < int(first) <= int(last) <= 65535
-    if not good or (protocol or "tcp").lower() not in ("tcp", "udp", "sctp"):
+    is_valid = first.isdecimal() and last.isdecimal() and 0 < int(first) <= int(last) <= 65535
+    if not is_valid or (protocol or "tcp").lower() not in ("tcp", "udp", "sctp"):
         raise DockerfileError(line, f'EXPOSE takes ports such as 8080 or 53/udp, not "{text}"')
     return [f"{number}/{(protocol or 'tcp').lower()}" for number in range(int(first), int(last) + 1)]
 
@@ -375,7 +375,7 @@ _APPLIERS: dict[type[Instruction], Callable[..., Step]] = {
     Copy: _copy,
     Run: _run,
     Command: _command,
-    Shell: _shell_changed,
+    Shell: _set_shell,
     Workdir: _workdir,
     User: _user,
     Expose: _expose,

@@ -23,17 +23,17 @@ def walk(stack: Stack, top: Rel) -> Iterator[tuple[Rel, StackEntry, int]]:
 
 
 def _walk_merged(stack: Stack, top: Rel, below: Rel) -> Iterator[tuple[Rel, StackEntry]]:
-    folders = [iter([(*below, name) for name in stack.listdir((*top, *below))])]
-    while folders:
-        rel = next(folders[-1], None)
+    pending = [iter([(*below, name) for name in stack.listdir((*top, *below))])]
+    while pending:
+        rel = next(pending[-1], None)
         if rel is None:
-            folders.pop()
+            pending.pop()
             continue
         entry = stack.lookup((*top, *rel))
         if entry is not None:
             yield rel, entry
             if entry.is_dir:
-                folders.append(iter([(*rel, name) for name in stack.listdir((*top, *rel))]))
+                pending.append(iter([(*rel, name) for name in stack.listdir((*top, *rel))]))
 
 
 def _walk_tree(tree: Tree, top: Rel) -> Iterator[tuple[Rel, StackEntry, int]]:
@@ -41,30 +41,30 @@ def _walk_tree(tree: Tree, top: Rel) -> Iterator[tuple[Rel, StackEntry, int]]:
 
     Beyond ``_OPEN_MAX``, the upper directories are closed, and opened again on the way back.
     """
-    folders = [_Folder(tree, top, ())]
+    directories = [_OpenDirectory(tree, top, ())]
     try:
-        while folders:
-            folder = folders[-1]
-            name = next(folder.names, None)
+        while directories:
+            directory = directories[-1]
+            name = next(directory.names, None)
             if name is None:
-                folders.pop().close()
+                directories.pop().close()
                 continue
-            fd = folder.open()
+            fd = directory.open()
             entry = StackEntry(os.stat(name, dir_fd=fd, follow_symlinks=False), tree)
             if is_whiteout(entry.st):
                 continue
-            rel = (*folder.below, name)
+            rel = (*directory.below, name)
             yield rel, entry, fd
             if entry.is_dir:
-                folders.append(_Folder(tree, top, rel, fd))
-                if len(folders) > _OPEN_MAX:
-                    folders[-1 - _OPEN_MAX].close()
+                directories.append(_OpenDirectory(tree, top, rel, fd))
+                if len(directories) > _OPEN_MAX:
+                    directories[-1 - _OPEN_MAX].close()
     finally:
-        for folder in folders:
-            folder.close()
+        for directory in directories:
+            directory.close()
 
 
-class _Folder:
+class _OpenDirectory:
     """A directory on the current path of a walk, with the names that are still to visit."""
 
     def __init__(self, tree: Tree, top: Rel, below: Rel, parent: int = -1) -> None:

@@ -77,11 +77,11 @@ class _Expander:
             if char == stop:
                 return out
             if char == self._escape:
-                out += self._escaped(in_double)
+                out += self._read_escape(in_double)
             elif char == "$":
                 out += self._variable()
             elif char == "'" and self._quotes and not in_double:
-                out += self._single_quoted()
+                out += self._read_single_quoted()
             elif char == '"' and self._quotes and not in_double:
                 out += self._until('"', in_double=True)
             else:
@@ -91,7 +91,7 @@ class _Expander:
             raise WordError(f"a {stop} is missing")
         return out
 
-    def _escaped(self, in_double: bool) -> str:
+    def _read_escape(self, in_double: bool) -> str:
         if self._at >= len(self._text):
             return self._escape
         char = self._text[self._at]
@@ -101,7 +101,7 @@ class _Expander:
         )
         return self._escape + char if keep else char
 
-    def _single_quoted(self) -> str:
+    def _read_single_quoted(self) -> str:
         end = self._text.find("'", self._at)
         if end < 0:
             raise WordError("a ' is not closed")
@@ -111,17 +111,17 @@ class _Expander:
     def _variable(self) -> str:
         if self._text[self._at : self._at + 1] == "{":
             self._at += 1
-            return self._braced()
+            return self._read_braced()
         match = _NAME.match(self._text, self._at)
         if match is None:
             return "$"
         self._at = match.end()
         return self._variables.get(match[0], "")
 
-    def _braced(self) -> str:
+    def _read_braced(self) -> str:
         match = _NAME.match(self._text, self._at)
         if match is None:
-            raise WordError("${ is not followed by a variable's name")
+            raise WordError("${ is not followed by a variable name")
         name, self._at = match[0], match.end()
         if self._text[self._at : self._at + 1] == "}":
             self._at += 1
@@ -133,9 +133,9 @@ class _Expander:
         if operator in ("/", "//"):
             pattern, new = self._until("/"), self._until("}")
             return _replace(self._variables.get(name, ""), pattern, new, all_of_it=operator == "//")
-        return self._modified(name, operator, self._until("}"))
+        return self._apply_modifier(name, operator, self._until("}"))
 
-    def _modified(self, name: str, operator: str, word: str) -> str:
+    def _apply_modifier(self, name: str, operator: str, word: str) -> str:
         value = self._variables.get(name)
         if operator in ("#", "##", "%", "%%"):
             return _trim(value or "", word, operator)
@@ -156,10 +156,10 @@ def _trim(value: str, pattern: str, operator: str) -> str:
     _check_matched(value)
     ends = range(len(value) + 1)
     cuts = ends if operator in ("#", "%%") else reversed(ends)
-    whole = re.compile(glob_regex(pattern) + r"\Z", re.DOTALL)
+    regex = re.compile(glob_regex(pattern) + r"\Z", re.DOTALL)
     for cut in cuts:
         part = value[:cut] if operator.startswith("#") else value[cut:]
-        if whole.match(part):
+        if regex.match(part):
             return value[cut:] if operator.startswith("#") else value[:cut]
     return value
 
@@ -182,7 +182,7 @@ def _check_matched(value: str) -> None:
 
 def _check_length(length: int) -> None:
     if length > LENGTH_MAX:
-        raise WordError(f"a text becomes longer than {LENGTH_MAX} characters")
+        raise WordError(f"the expanded text is longer than {LENGTH_MAX} characters")
 
 
 @lru_cache(256)

@@ -7,7 +7,7 @@ from cri_runtime.cgroups.limits import Limits
 
 
 class CgroupError(OSError):
-    """A cgroup could not be made, changed or removed; the text names the file and the value."""
+    """A cgroup could not be created, updated or removed; the message names the file and the value."""
 
 
 @dataclass(frozen=True)
@@ -40,11 +40,11 @@ class Usage:
 
 @dataclass(frozen=True)
 class Join:
-    """How a new process gets into a cgroup. The daemon sends this to the shim."""
+    """How a new process joins a cgroup. The daemon sends this to the shim."""
 
     tasks: tuple[str, ...]
-    """v1 files into which the process writes "0" to join: a single thread that moves itself waits for no RCU grace
-    period."""
+    """v1 files into which the process writes "0" to join: a single thread that moves itself does not wait for an RCU
+    grace period."""
     directory: str
     """The v2 directory for CLONE_INTO_CGROUP; empty without v2."""
     oom_file: str
@@ -58,32 +58,32 @@ class Cgroups(Protocol):
     """"v2", "v1" or "hybrid"."""
 
     def missing_ancestors(self, path: str) -> list[str]:
-        """Which cgroups above ``path`` :meth:`create` would have to make, outermost first."""
+        """The cgroups above ``path`` that :meth:`create` would have to create, outermost first."""
 
     def create(self, path: str, limits: Limits) -> Join:
-        """Make the cgroup with ``limits``, and missing ones above it; how a process enters it. Raises CgroupError;
-        cgroups above it may remain then."""
+        """Create the cgroup with ``limits``, and its missing ancestors. Returns how a process joins it. Raises
+        CgroupError; the ancestors may then remain."""
 
     def apply(self, path: str, limits: Limits) -> None:
-        """Change limits, all or nothing. Raises CgroupError."""
+        """Update limits, all or nothing. Raises CgroupError."""
 
     def join(self, path: str) -> Join:
-        """How a process enters the cgroup."""
+        """How a process joins the cgroup."""
 
     def kill(self, path: str) -> None:
-        """SIGKILL all its processes; they end soon after."""
+        """Send SIGKILL to all processes in the cgroup, without waiting for them to exit."""
 
     def freeze(self, path: str, frozen: bool) -> None:
-        """Pause all its processes, or let them continue; they follow soon after. Raises CgroupError."""
+        """Freeze or thaw all processes in the cgroup; takes effect asynchronously. Raises CgroupError."""
 
     def is_frozen(self, path: str) -> bool:
-        """Whether its processes are paused, or about to be."""
+        """Whether the cgroup is frozen or freezing."""
 
     def pids(self, path: str) -> list[int]:
-        """Its processes, and those of the cgroups below it."""
+        """The processes in the cgroup and its descendants."""
 
     def remove(self, path: str) -> bool:
-        """Remove it, with empty cgroups below it. False while it has processes; True when it is absent."""
+        """Remove the cgroup and its empty descendants. False while it has processes; True if it does not exist."""
 
     def usage(self, path: str) -> Usage | None:
         """The cgroup's usage; None when it is gone."""

@@ -1,4 +1,4 @@
-"""Which cgroups this host has."""
+"""Detects the host's cgroup version and mount points."""
 
 from pathlib import Path
 
@@ -10,7 +10,7 @@ from cri_runtime.cgroups.watched import Watched
 V1_CONTROLLERS = ("cpu", "cpuacct", "cpuset", "memory", "devices", "pids", "hugetlb", "freezer")
 TOP = Path("/sys/fs/cgroup")
 NO_CGROUPS = "knarr-no-cgroups"
-"""The name of the tmpfs that a cluster without root has on /sys/fs/cgroup, if its user has no cgroup."""
+"""The name of the tmpfs that a rootless cluster mounts on /sys/fs/cgroup if its user has no cgroup."""
 
 
 def detect(mountinfo: Path = Path("/proc/self/mountinfo")) -> Cgroups:
@@ -32,14 +32,14 @@ def parse(mountinfo: str) -> tuple[dict[str, Path], Path | None]:
     unified: Path | None = None
     for line in mountinfo.splitlines():
         before, _, after = line.partition(" - ")
-        where = Path(before.split()[4].replace("\\040", " "))
+        mount_point = Path(before.split()[4].replace("\\040", " "))
         fstype, _, options = after.split()[:3]
-        if fstype == "cgroup2" and where == TOP:  # it covers all that was mounted there before
-            tops, unified = {}, where
+        if fstype == "cgroup2" and mount_point == TOP:  # it hides everything that was mounted there before
+            tops, unified = {}, mount_point
         elif fstype == "cgroup2":
-            unified = unified or where
+            unified = unified or mount_point
         elif fstype == "cgroup":
             for controller in V1_CONTROLLERS:
                 if controller in options.split(","):
-                    tops.setdefault(controller, where)
+                    tops.setdefault(controller, mount_point)
     return tops, unified

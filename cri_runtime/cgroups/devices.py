@@ -9,7 +9,7 @@ The kernel runs the program at each access to a device. Register r1 points to it
     };
 
 The result, in r0, is 1 to allow the access and 0 to refuse it. In C the program has a line per rule, without the tests
-for which the rule has no value, and refuses all else:
+for which the rule has no value, and denies everything else:
 
     if (kind == rule.kind && major == rule.major && minor == rule.minor && !(access & ~rule.access)) return 1;
 """
@@ -57,7 +57,7 @@ def assemble(rules: Sequence[DeviceRule]) -> bytes:
 
 
 def _rule(rule: DeviceRule) -> list[bytes]:
-    """The code of one rule. A test that fails jumps behind the rule; when none fails, the access is allowed."""
+    """The code of one rule. A failed test jumps past the rule; if none fails, the access is allowed."""
     refused = 7 & ~sum(_ACCESS[letter] for letter in rule.access)
     tests: list[tuple[int, int]] = [(2, _KIND[rule.kind])] if rule.kind != "a" else []
     tests += [(register, number) for register, number in ((4, rule.major), (5, rule.minor)) if number is not None]

@@ -1,5 +1,5 @@
 """Reading and writing the small files of cgroups."""
-# ruff: noqa: PTH102, PTH103, PTH106, PTH110, PTH119, PTH123 -- places may be text, see V1
+# ruff: noqa: PTH102, PTH103, PTH106, PTH110, PTH119, PTH123 -- paths may be strings, see V1
 
 import os
 from collections.abc import Callable, Sequence
@@ -11,7 +11,7 @@ Place = str | Path
 
 
 def make(directory: Place) -> None:
-    """Make a cgroup and missing ones above it; it may exist. Raises OSError."""
+    """Create a cgroup and its missing ancestors; it may exist. Raises OSError."""
     try:
         os.mkdir(directory)
     except OSError:
@@ -19,7 +19,7 @@ def make(directory: Place) -> None:
 
 
 def write(path: Place, *values: str) -> None:
-    """Write each of ``values`` by a call of its own, as the kernel requires. Raises CgroupError naming file and
+    """Write each of ``values`` with a separate call, as the kernel requires. Raises CgroupError naming file and
     value."""
     value = values[0]
     try:
@@ -43,13 +43,13 @@ def read(path: Place) -> str:
 
 
 def read_int(path: Place) -> int | None:
-    """The number in the file; None for ``max``, nonsense or absence."""
+    """The number in the file; None if the file is missing or holds ``max`` or other text."""
     text = read(path)
     return int(text) if text.lstrip("-").isdigit() else None
 
 
 def read_table(path: Place) -> dict[str, int]:
-    """The values of a file with a line ``name number`` for each."""
+    """Parse a file of ``name number`` lines."""
     rows = (line.split() for line in read(path).splitlines())
     return {row[0]: int(row[1]) for row in rows if len(row) == 2 and row[1].isdigit()}
 
@@ -69,7 +69,7 @@ def write_all(writes: Sequence[tuple[Place, str]], read_old: Callable[[Place], s
 
 
 def absent_swap(file: Place) -> bool:
-    """Whether the file limits swap, on a kernel that does not count swap."""
+    """Whether the file is a swap limit that is missing because the kernel has no swap accounting."""
     return str(file).endswith(("/memory.memsw.limit_in_bytes", "/memory.swap.max")) and not os.path.exists(file)
 
 
@@ -105,13 +105,13 @@ def _subdirectories(directory: Place) -> list[str]:
 
 
 def pids_of(directory: Place) -> list[int]:
-    """The processes in a cgroup and in those below, which a privileged container may have made."""
+    """The processes in a cgroup and its descendants, which a privileged container may have created."""
     pids = [int(pid) for pid in read(f"{directory}/cgroup.procs").split()]
-    for below in _subdirectories(directory):
-        pids += pids_of(below)
+    for child in _subdirectories(directory):
+        pids += pids_of(child)
     return pids
 
 
 def subdirectory_names(directory: Place) -> list[str]:
     """Names of the cgroups directly below."""
-    return sorted(os.path.basename(below) for below in _subdirectories(directory))
+    return sorted(os.path.basename(child) for child in _subdirectories(directory))

@@ -32,7 +32,7 @@ class Limits:
     cpu_quota_us: int = 0
     memory_bytes: int = 0
     swap_bytes: int = 0
-    """Memory and swap together, as CRI has it."""
+    """Memory plus swap, as in CRI."""
     cpuset_cpus: str = ""
     cpuset_mems: str = ""
     pids: int = 0
@@ -47,8 +47,8 @@ class Limits:
 
     def merged(self, change: "Limits") -> "Limits":
         """These limits with those that ``change`` sets. Its zero fields change nothing."""
-        given = {f.name: getattr(change, f.name) for f in fields(change) if getattr(change, f.name)}
-        return replace(self, **given)
+        overrides = {f.name: getattr(change, f.name) for f in fields(change) if getattr(change, f.name)}
+        return replace(self, **overrides)
 
 
 def weight_of(shares: int) -> int:

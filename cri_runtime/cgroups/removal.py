@@ -1,4 +1,4 @@
-"""Removes cgroups in which processes may be left."""
+"""Removes cgroups that may still contain processes."""
 
 import asyncio
 import logging
@@ -17,20 +17,20 @@ LAST_BREATH_S = 5.0
 
 async def remove_cgroup(cgroups: Cgroups, path: str) -> None:
     """Remove a container's cgroup, after killing the processes that are left in it."""
-    patience = asyncio.get_running_loop().time() + LAST_BREATH_S
+    deadline = asyncio.get_running_loop().time() + LAST_BREATH_S
     while not cgroups.remove(path):
-        if left := cgroups.pids(path):
+        if remaining := cgroups.pids(path):
             cgroups.kill(path)
-            for pid in left:
-                await _ended(pid)
-        elif asyncio.get_running_loop().time() > patience:
-            log.warning("the kernel keeps an empty cgroup; the next start removes it", extra={"cgroup": path})
+            for pid in remaining:
+                await _kill_and_wait(pid)
+        elif asyncio.get_running_loop().time() > deadline:
+            log.warning("cannot remove an empty cgroup; the next start removes it", extra={"cgroup": path})
             return
         else:
             await asyncio.sleep(0.002)
 
 
-async def _ended(pid: int) -> None:
+async def _kill_and_wait(pid: int) -> None:
     try:
         pidfd = compat.pidfd_open(pid)
     except ProcessLookupError:

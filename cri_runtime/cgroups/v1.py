@@ -1,5 +1,5 @@
 """Cgroups v1: a hierarchy per controller. Where v2 is mounted beside them, it kills, freezes and limits huge pages."""
-# ruff: noqa: PTH110, PTH119 -- places are text, see V1
+# ruff: noqa: PTH110, PTH119 -- paths are strings, see V1
 
 import errno
 import os
@@ -40,7 +40,7 @@ UNLIMITED_BYTES = 1 << 62
 class V1:
     """See :class:`cri_runtime.cgroups.base.Cgroups`. ``tops``: where each controller is mounted; ``unified``: where v2
     is, or None. Paths are strings here: every container has ten directories, and Path takes longer to join the names
-    than the kernel to make them."""
+    than the kernel to create them."""
 
     def __init__(self, tops: Mapping[str, Path], unified: Path | None) -> None:
         self._tops = {controller: str(top) for controller, top in tops.items()}
@@ -49,24 +49,24 @@ class V1:
 
     def missing_ancestors(self, path: str) -> list[str]:
         """See the protocol."""
-        return [above for above in ancestors(path) if not any(map(os.path.exists, self._homes(above)))]
+        return [above for above in ancestors(path) if not any(map(os.path.exists, self._all_dirs(above)))]
 
     def create(self, path: str, limits: Limits) -> Join:
         """See the protocol."""
-        wanted = self._wanted(limits)
+        controllers = self._needed_controllers(limits)
         try:
-            self._make(wanted, path)
+            self._make(controllers, path)
             if self._unified:
                 make(self._unified + path)
             self._write(path, limits, fresh=True)
         except OSError as err:
             self.remove(path)
             raise err if isinstance(err, CgroupError) else CgroupError(*err.args) from err
-        return self._join(path, dict.fromkeys(self._dir(controller, path) for controller in wanted))
+        return self._join(path, dict.fromkeys(self._dir(controller, path) for controller in controllers))
 
     def apply(self, path: str, limits: Limits) -> None:
         """See the protocol."""
-        fresh = [c for c in self._wanted(limits) if not os.path.exists(self._dir(c, path))]
+        fresh = [c for c in self._needed_controllers(limits) if not os.path.exists(self._dir(c, path))]
         try:
             self._make(fresh, path)
             self._write(path, limits, fresh=False)
@@ -75,7 +75,7 @@ class V1:
                 remove_tree(self._dir(controller, path))
             raise err if isinstance(err, CgroupError) else CgroupError(*err.args) from err
         for controller in fresh:
-            self._gather(controller, path)
+            self._migrate_processes(controller, path)
 
     def join(self, path: str) -> Join:
         """See the protocol."""
@@ -111,34 +111,34 @@ class V1:
 
     def pids(self, path: str) -> list[int]:
         """See the protocol."""
-        return sorted({pid for home in self._homes(path) for pid in pids_of(home)})
+        return sorted({pid for directory in self._all_dirs(path) for pid in pids_of(directory)})
 
     def remove(self, path: str) -> bool:
         """See the protocol."""
-        removed = [remove_tree(home) for home in self._homes(path)]  # all of them, even after a failure
+        removed = [remove_tree(directory) for directory in self._all_dirs(path)]  # all of them, even after a failure
         return all(removed)
 
     def children(self, path: str) -> list[str]:
         """See the protocol."""
-        return sorted({name for home in self._dirs(path) for name in subdirectory_names(home)})
+        return sorted({name for directory in self._dirs(path) for name in subdirectory_names(directory)})
 
     def mounts(self) -> list[tuple[str, str, str]]:
         """See the protocol. v2 is not among them: programs that find it mounted look for their limits there."""
-        shown = [c for c in SHOWN if c in self._tops]
+        mounted = [c for c in SHOWN if c in self._tops]
         by_top: dict[str, list[str]] = {}
-        for controller in shown:
+        for controller in mounted:
             by_top.setdefault(self._tops[controller], []).append(controller)
         return [("cgroup", ",".join(names), os.path.basename(top)) for top, names in by_top.items()]
 
     def usage(self, path: str) -> Usage | None:
         """See the protocol."""
-        home = self._dir("memory", path)
-        if not os.path.exists(home):
+        directory = self._dir("memory", path)
+        if not os.path.exists(directory):
             return None
-        memory = read_table(f"{home}/memory.stat")
-        used = read_int(f"{home}/memory.usage_in_bytes") or 0
-        limit = read_int(f"{home}/memory.limit_in_bytes") or 0
-        with_swap = read_int(f"{home}/memory.memsw.usage_in_bytes")
+        memory = read_table(f"{directory}/memory.stat")
+        used = read_int(f"{directory}/memory.usage_in_bytes") or 0
+        limit = read_int(f"{directory}/memory.limit_in_bytes") or 0
+        with_swap = read_int(f"{directory}/memory.memsw.usage_in_bytes")
         return Usage(
             cpu_ns=read_int(f"{self._dir('cpuacct', path)}/cpuacct.usage") or 0,
             memory_bytes=used,
@@ -172,14 +172,14 @@ class V1:
         }
         return {name: value for name, value in counters.items() if value is not None}
 
-    def _wanted(self, limits: Limits) -> list[str]:
+    def _needed_controllers(self, limits: Limits) -> list[str]:
         freezer = () if self._unified else ("freezer",)  # v2 can freeze too
-        wanted = {
+        needed = {
             *(SHOWN if limits.is_writable else ALWAYS),
             *freezer,
             *(controller for controller, _, _ in v1_writes(limits)),
         }
-        return [controller for controller in self._tops if controller in wanted]
+        return [controller for controller in self._tops if controller in needed]
 
     def _dir(self, controller: str, path: str) -> str:
         return self._tops.get(controller, "/nonexistent") + path
@@ -187,7 +187,7 @@ class V1:
     def _dirs(self, path: str) -> list[str]:
         return [top + path for top in dict.fromkeys(self._tops.values())]
 
-    def _homes(self, path: str) -> list[str]:
+    def _all_dirs(self, path: str) -> list[str]:
         """All directories of the cgroup, in every hierarchy."""
         return [*self._dirs(path), *([self._unified + path] if self._unified else [])]
 
@@ -207,11 +207,11 @@ class V1:
     def _child_quotas(self, path: str, limits: Limits) -> list[tuple[str, str]]:
         """The writes that lower the CPU quotas of child cgroups to that in ``limits``. Unlike v2, v1 refuses a quota
         below that of a child, even if the child has no processes."""
-        home, writes = self._dir("cpu", path), []
-        for name in subdirectory_names(home) if limits.cpu_quota_us > 0 else ():
-            period = read_int(f"{home}/{name}/cpu.cfs_period_us") or CPU_PERIOD_US
+        directory, writes = self._dir("cpu", path), []
+        for name in subdirectory_names(directory) if limits.cpu_quota_us > 0 else ():
+            period = read_int(f"{directory}/{name}/cpu.cfs_period_us") or CPU_PERIOD_US
             highest = limits.cpu_quota_us * period // (limits.cpu_period_us or CPU_PERIOD_US)
-            if (read_int(file := f"{home}/{name}/cpu.cfs_quota_us") or 0) > highest:
+            if (read_int(file := f"{directory}/{name}/cpu.cfs_quota_us") or 0) > highest:
                 writes.append((file, str(highest)))
         return writes
 
@@ -221,16 +221,16 @@ class V1:
             if controller == "cpuset":
                 self._seed_cpuset(path)
 
-    def _gather(self, controller: str, path: str) -> None:
-        """Move the processes of the cgroup into the hierarchy of a controller that is new to it. The next round finds a
+    def _migrate_processes(self, controller: str, path: str) -> None:
+        """Move the cgroup's processes into the hierarchy of a newly added controller. The next round finds a
         child that was forked while its parent was being moved. If a process forks faster than that, give up."""
-        home = self._dir(controller, path)
+        directory = self._dir(controller, path)
         for _ in range(GATHER_ROUNDS):
-            for pid in set(pids_of(self._dir("pids", path))) - set(pids_of(home)):
+            for pid in set(pids_of(self._dir("pids", path))) - set(pids_of(directory)):
                 try:
-                    write(f"{home}/cgroup.procs", str(pid))
+                    write(f"{directory}/cgroup.procs", str(pid))
                 except CgroupError as err:
-                    if err.errno != errno.ESRCH:  # it has ended
+                    if err.errno != errno.ESRCH:  # the process has exited
                         raise
 
     def _seed_cpuset(self, path: str) -> None:
@@ -245,19 +245,19 @@ class V1:
             parent = child
 
     def _kill_each(self, path: str) -> None:
-        """Without cgroup.kill: send SIGKILL until there is no process left that has not got it."""
+        """Without cgroup.kill: send SIGKILL until every process has received it."""
         signalled: set[int] = set()
-        while left := set(self.pids(path)) - signalled:
-            for pid in left:
+        while remaining := set(self.pids(path)) - signalled:
+            for pid in remaining:
                 try:
                     os.kill(pid, signal.SIGKILL)
                 except ProcessLookupError:
                     pass
-            signalled |= left
+            signalled |= remaining
 
 
 def _grow_first(writes: list[tuple[str, str]]) -> list[tuple[str, str]]:
-    """The limit of memory must never exceed that of memory + swap. So when memory grows, write memory + swap first."""
+    """The memory limit must never exceed the memory + swap limit. So when it grows, write memory + swap first."""
     names = [os.path.basename(file) for file, _ in writes]
     if "memory.memsw.limit_in_bytes" not in names or "memory.limit_in_bytes" not in names:
         return writes

@@ -55,8 +55,8 @@ class V2:
         if limits.memory_bytes > 0:
             _refuse_less_than_used(directory, limits.memory_bytes)
         writes = [(directory / name, value) for _, name, value in v2_writes(limits)]
-        write_all([(file, value) for file, value in writes if not absent_swap(file) and _is_wanted(file, value)])
-        if limits.devices is not None and not RIGHTS.is_confined:  # there the kernel refuses to make device files
+        write_all([(file, value) for file, value in writes if not absent_swap(file) and _should_write(file, value)])
+        if limits.devices is not None and not RIGHTS.is_confined:  # there the kernel refuses to create device files
             restrict(directory, limits.devices)
 
     def join(self, path: str) -> Join:
@@ -114,8 +114,8 @@ class V2:
 
     def counters(self, path: str) -> dict[str, int]:
         """See the protocol."""
-        home = self._dir(path)
-        cpu, memory, events = (read_table(home / name) for name in ("cpu.stat", "memory.stat", "memory.events"))
+        directory = self._dir(path)
+        cpu, memory, events = (read_table(directory / name) for name in ("cpu.stat", "memory.stat", "memory.events"))
         counters = {
             "cpu_user_ns": cpu.get("user_usec", 0) * 1000,
             "cpu_system_ns": cpu.get("system_usec", 0) * 1000,
@@ -125,11 +125,11 @@ class V2:
             "cache_bytes": memory.get("file"),
             "mapped_bytes": memory.get("file_mapped"),
             "kernel_bytes": memory.get("kernel"),
-            "memory_max_bytes": read_int(home / "memory.peak"),
+            "memory_max_bytes": read_int(directory / "memory.peak"),
             "memory_failures": events.get("max"),
             "oom_kills": events.get("oom_kill"),
-            "threads": read_int(home / "pids.current") or len(read(home / "cgroup.threads").split()),
-            "threads_max": read_int(home / "pids.max"),
+            "threads": read_int(directory / "pids.current") or len(read(directory / "cgroup.threads").split()),
+            "threads_max": read_int(directory / "pids.max"),
         }
         return {name: value for name, value in counters.items() if value is not None}
 
@@ -141,13 +141,13 @@ class V2:
         CgroupError."""
         directory = self._top
         for name in path.strip("/").split("/"):
-            have = set(read(directory / "cgroup.controllers").split()) & set(CONTROLLERS)
-            missing = have - set(read(directory / "cgroup.subtree_control").split())
+            available = set(read(directory / "cgroup.controllers").split()) & set(CONTROLLERS)
+            missing = available - set(read(directory / "cgroup.subtree_control").split())
             if missing:
-                self._hand_down(directory, " ".join(f"+{c}" for c in sorted(missing)))
+                self._enable_controllers(directory, " ".join(f"+{c}" for c in sorted(missing)))
             directory = directory / name
 
-    def _hand_down(self, directory: Path, controllers: str) -> None:
+    def _enable_controllers(self, directory: Path, controllers: str) -> None:
         """Enable controllers for the children of ``directory``. Raises CgroupError."""
         try:
             write(directory / "cgroup.subtree_control", controllers)
@@ -158,8 +158,8 @@ class V2:
             write(directory / "cgroup.subtree_control", controllers)
 
 
-def _is_wanted(file: Path, value: str) -> bool:
-    """Whether to write a limit. The controller may be off, or not delegated: a share or "no limit" is left out then,
+def _should_write(file: Path, value: str) -> bool:
+    """Whether to write a limit. If the controller is disabled or not delegated, a share or "no limit" is skipped,
     and any other limit raises CgroupError."""
     if file.name == "memory.oom.group":  # the kubelet sets it for every container, also where memory has no controller
         return file.exists()
@@ -172,7 +172,7 @@ def _is_wanted(file: Path, value: str) -> bool:
         return True
     if file.name == "cpu.weight" or value.split()[:1] == ["max"] or (file.name.startswith("hugetlb.") and value == "0"):
         return False
-    text = f"the cgroup lacks the controller {controller}: drop the limit, or follow 'ctl doctor'"
+    text = f"the cgroup lacks the controller {controller}: remove the limit, or run 'ctl doctor'"
     raise CgroupError(errno.ENOTSUP, text, str(file))
 
 
@@ -184,7 +184,7 @@ def _move_processes(source: Path, target: Path) -> None:
             try:
                 write(target / "cgroup.procs", pid)
             except CgroupError as err:
-                if err.errno != errno.ESRCH:  # it has ended
+                if err.errno != errno.ESRCH:  # the process has exited
                     raise
 
 

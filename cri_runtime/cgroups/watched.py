@@ -1,4 +1,4 @@
-"""Stands in for cgroups where the user has none: it measures processes in /proc, and watches their memory.
+"""Emulates cgroups for a user who has none: measures processes in /proc, and polls their memory usage.
 
 Each cgroup is a plain directory. CPU, process and device limits have no effect. Source: proc(5).
 """
@@ -31,7 +31,7 @@ class Watched:
         self._seen: dict[str, list[int]] = {}
         self._seen_at = 0.0
         self._cpu_ns: dict[str, int] = {}
-        """The highest time of each container. The sum over its processes falls when a command of exec ends."""
+        """The highest CPU time seen for each container. The sum over its processes drops when an exec exits."""
 
     async def watch(self) -> None:
         """Kill containers that use more memory than their limit, as the kernel would. Runs until cancelled."""
@@ -43,11 +43,11 @@ class Watched:
     def _enforce(self, directory: Path) -> None:
         """Above the limit, kill the container; if the limit is a pod's, the container that uses the most."""
         limit = read_int(directory / "memory.max") or 0
-        places = [directory, *(directory / name for name in subdirectory_names(directory))]
-        pids = {place: self._recent(place.name) for place in places}
+        cgroups = [directory, *(directory / name for name in subdirectory_names(directory))]
+        pids = {cgroup: self._recent(cgroup.name) for cgroup in cgroups}
         # The resident size is cheap to read, but counts a shared page for each process.
         if limit < sum(_memory(own, "status", "Rss") for own in pids.values()):
-            used = {place: _memory(own, "smaps_rollup", "Pss_") for place, own in pids.items()}
+            used = {cgroup: _memory(own, "smaps_rollup", "Pss_") for cgroup, own in pids.items()}
             if limit < sum(used.values()):
                 victim = max(used, key=used.__getitem__)
                 (victim / "memory.events").write_text("oom_kill 1\n")
@@ -133,21 +133,21 @@ class Watched:
         return self._top / path.strip("/")
 
     def _recent(self, container: str) -> list[int]:
-        """The pids of a container a moment ago. One look at /proc serves all containers that are measured together."""
+        """The recently seen pids of a container. One scan of /proc serves all containers measured together."""
         if time.monotonic() > self._seen_at + WATCH_S / 2:
             self._seen, self._seen_at = members(), time.monotonic()
         return self._seen.get(container, [])
 
 
 def _memory(pids: list[int], file: str, prefix: str) -> int:
-    """The bytes that processes have in memory and that no file on disk backs, by a file of theirs in /proc."""
+    """The bytes of memory of these processes that no file on disk backs, read from ``/proc/PID/FILE``."""
     names = (f"{prefix}Anon:", f"{prefix}Shmem:")
     lines = (line for pid in pids for line in _text(pid, file).splitlines())
     return sum(int(line.split()[1]) << 10 for line in lines if line.startswith(names))
 
 
 def _ticks(pid: int) -> int:
-    """The processor time of a process and of the children that it has reaped: fields 14 to 17 of its stat."""
+    """The CPU time of a process and of the children that it has reaped: fields 14 to 17 of its stat."""
     return sum(map(int, _text(pid, "stat").rpartition(")")[2].split()[11:15]))
 
 

@@ -6,8 +6,6 @@ from pathlib import Path
 
 SOCKET = "docker.sock"
 """The name of the engine's socket, beside the runtime's."""
-LISTEN_FDS = "KNARR_LISTEN_FDS"
-"""The environment variable with the descriptors of the sockets that the runtime holds for the engine."""
 
 
 def arguments(runtime: str, state_dir: Path) -> tuple[str, ...]:

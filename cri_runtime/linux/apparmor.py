@@ -1,4 +1,4 @@
-"""AppArmor as the kernel shows it: whether it is on, which profiles are loaded, and which one the next exec gets.
+"""The kernel's AppArmor interface: whether it is enabled, which profiles are loaded, and the profile of the next exec.
 
 Source: kernel, security/apparmor (apparmorfs.c, lsm.c, procattr.c).
 """
@@ -17,7 +17,7 @@ _ATTRIBUTES = ("/proc/self/attr/apparmor/exec", "/proc/self/attr/exec")
 
 
 def enabled() -> bool:
-    """Whether this kernel confines with AppArmor."""
+    """Whether AppArmor is enabled in this kernel."""
     try:
         with open(_ENABLED) as file:
             return file.read(1) == "Y"
@@ -26,7 +26,7 @@ def enabled() -> bool:
 
 
 def loaded() -> "frozenset[str] | None":
-    """The names of the loaded profiles; None when securityfs is not mounted, so that nobody can tell."""
+    """The names of the loaded profiles; None if unknown because securityfs is not mounted."""
     try:
         with open(_PROFILES) as file:
             return frozenset(line.rpartition(" (")[0] for line in file)
@@ -35,8 +35,8 @@ def loaded() -> "frozenset[str] | None":
 
 
 def revision() -> str:
-    """A value that changes whenever a profile is loaded, replaced or unloaded. Where nobody can tell, it always
-    changes."""
+    """A value that changes whenever a profile is loaded, replaced or unloaded. If the kernel does not report that, it
+    changes on every call."""
     try:
         with Held(os.open(_REVISION, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)) as fd:
             return os.read(fd, 32).decode()  # read once: the next read waits for a change

@@ -1,4 +1,4 @@
-"""Programs of other architectures: whether the kernel has an interpreter for them (binfmt_misc), such as QEMU.
+"""Checks whether the kernel has an interpreter (binfmt_misc), such as QEMU, for programs of other architectures.
 
 Source: Linux Documentation/admin-guide/binfmt-misc.rst; the ELF header of elf(5).
 """
@@ -9,7 +9,7 @@ from collections.abc import Iterable
 from pathlib import Path
 
 _REGISTERED = Path("/proc/sys/fs/binfmt_misc")
-_OURS = {"x86_64": "amd64", "aarch64": "arm64", "armv7l": "arm", "armv6l": "arm", "i686": "386"}
+_NATIVE_ARCHITECTURES = {"x86_64": "amd64", "aarch64": "arm64", "armv7l": "arm", "armv6l": "arm", "i686": "386"}
 _ELF = {  # class, byte order, machine
     "amd64": (2, 1, 62),
     "386": (1, 1, 3),
@@ -31,7 +31,7 @@ def architectures() -> list[str]:
 def can_run(architecture: str) -> bool:
     """Whether a container can run programs of an architecture, by its name in images."""
     machine = platform.machine()
-    if architecture == _OURS.get(machine, machine) or (architecture, machine) == ("386", "x86_64"):
+    if architecture == _NATIVE_ARCHITECTURES.get(machine, machine) or (architecture, machine) == ("386", "x86_64"):
         return True
     try:
         rules = [path.read_text() for path in _REGISTERED.iterdir() if path.name not in ("register", "status")]
@@ -50,10 +50,10 @@ def has_interpreter(architecture: str, rules: Iterable[str]) -> bool:
     width, order, machine = _ELF[architecture]
     header = b"\x7fELF" + bytes((width, order, 1)).ljust(12, b"\0")
     header += struct.pack("<HH" if order == 1 else ">HH", 2, machine)
-    return any(_takes(rule, header) for rule in rules)
+    return any(_matches(rule, header) for rule in rules)
 
 
-def _takes(rule: str, header: bytes) -> bool:
+def _matches(rule: str, header: bytes) -> bool:
     first, _, rest = rule.partition("\n")
     fields = dict(line.partition(" ")[::2] for line in rest.splitlines())
     magic, mask = bytes.fromhex(fields.get("magic", "")), bytes.fromhex(fields.get("mask", ""))

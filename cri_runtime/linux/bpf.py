@@ -7,7 +7,7 @@ constant and skip instructions, and RET ends the program.
 
 Layout: one section per ABI of the profile, such as x86_64, x86 and x32; a call through any other ABI kills the process.
 A section is a binary search for the call's number, then per call a result or the tests of its arguments. So a call
-costs some eight comparisons, however many rules there are.
+costs about eight comparisons, however many rules there are.
 Source: seccomp(2), ``struct seccomp_data``; linux/bpf_common.h.
 """
 
@@ -177,7 +177,7 @@ def _body(rules: list[Rule], default_action: int, is_64_bit: bool) -> _Body:
 
 
 def _conjunction(rule: Rule, is_64_bit: bool) -> list[Instruction]:
-    """The instructions of a rule with arguments: its tests, then the answer. A failed test jumps behind the answer."""
+    """The instructions of a rule with arguments: its tests, then the result. A failed test jumps past the result."""
     tail: list[Instruction] = [(_RET, 0, 0, rule.action)]
     for arg in reversed(rule.args):
         high, low = _test(arg)
@@ -206,12 +206,12 @@ def _test(arg: Arg) -> tuple[list[Instruction], list[Instruction]]:
     return [load_high, (_JGT, yes, 0, high), (_JEQ, 0, no, high)], [load_low, (compare, yes, no, low)]
 
 
-def _resolve(test: list[tuple[int, int, int, int]], behind: int) -> list[Instruction]:
-    """Turn symbolic jumps into distances: _PASS leaves the test, and _FAIL skips ``behind`` more instructions."""
+def _resolve(test: list[tuple[int, int, int, int]], trailing: int) -> list[Instruction]:
+    """Turn symbolic jumps into distances: _PASS leaves the test, and _FAIL skips ``trailing`` more instructions."""
     resolved: list[Instruction] = []
     for index, (code, yes, no, k) in enumerate(test):
         left = len(test) - index - 1
-        distance = {_PASS: left, _FAIL: left + behind}
+        distance = {_PASS: left, _FAIL: left + trailing}
         resolved.append((code, distance.get(yes, yes), distance.get(no, no), k))
     return resolved
 

@@ -1,8 +1,8 @@
-"""Programs that are a short list of system calls, for processes that stay in a container beside its own.
+"""Generates executables that make a fixed list of system calls, for the helper processes that stay in a container.
 
-Process 1 of a pod and the init of a container would each take a megabyte and more as interpreters, and show the node's
-files. :func:`program` writes a row of nine numbers per :class:`Call`, and behind the rows the data that they point at.
-The machine code ``calls.*.S`` makes one call after the other.
+As interpreters, process 1 of a pod and the init of a container would each take over a megabyte, and expose the node's
+files. :func:`program` writes a row of nine numbers per :class:`Call`, followed by the data that the rows point to.
+The machine code ``calls.*.S`` makes the calls in order.
 Source: syscall(2) for registers and errors.
 """
 
@@ -14,7 +14,7 @@ from knarr.linux.syscalls import number_of
 ANY = (1 << 64) - 2
 """The mask of all errnos that can be tolerated."""
 REPORT_FD = 3
-"""Where a process reports that a call failed. It then ends with the errno as its exit code."""
+"""Where a process reports that a call failed. It then exits with the errno as its exit code."""
 ROW = struct.Struct("<9Q")
 """A row: the call's number, five arguments, the mask of tolerated errnos, address and length of the report."""
 PADDING = [0] * 5
@@ -30,16 +30,16 @@ CODE = {
         "21010037ea0300aa080880d2600080d2218943a9010000d4e0030aaac80b80d2010000d429210191eaffff17"
     ),
 }
-"""The assembled ``calls.x86_64.S`` and ``calls.aarch64.S``. After a change of these, the test ``test_code.py`` prints
-what belongs here."""
+"""The assembled ``calls.x86_64.S`` and ``calls.aarch64.S``. After they change, the test ``test_code.py`` prints the
+new bytes."""
 
 
 class Call:
     """One system call.
 
-    An argument is a number, bytes (passed as their address, with a zero behind them), or a tuple of arguments (passed
-    as the address of their array). ``tolerated`` is a mask of errnos that are no failure. On any other errno the
-    process writes ``report`` to REPORT_FD, and ends.
+    An argument is a number, bytes (passed by address, NUL-terminated), or a tuple of arguments (passed as the address
+    of their array). ``tolerated`` is a mask of errnos to ignore. On any other errno the process writes ``report`` to
+    REPORT_FD, and exits.
     """
 
     __slots__ = ("args", "name", "report", "tolerated")
@@ -77,8 +77,8 @@ class _Data:
 
 
 def encode(calls: list, machine: str, base: int) -> tuple:
-    """Pure: the rows of the calls, which may lie anywhere, and the data that they point at, which has to lie at
-    ``base``."""
+    """Pure: the rows of the calls, which are position-independent, and the data that they point to, which must be
+    loaded at ``base``."""
     data = _Data(base)
     rows = []
     for call in calls:
@@ -89,6 +89,6 @@ def encode(calls: list, machine: str, base: int) -> tuple:
 
 
 def program(calls: list, machine: str, first: bytes = b"") -> bytes:
-    """Pure: an executable that runs the code ``first`` and then carries out ``calls``. The last must not return."""
+    """Pure: an executable that runs the code ``first`` and then makes the ``calls``. The last must not return."""
     code = first + CODE[machine]
     return elf(machine, code + b"".join(encode(calls, machine, BASE + START + len(code) + ROW.size * len(calls))))

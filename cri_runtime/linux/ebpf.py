@@ -1,4 +1,4 @@
-"""bpf(2): load a program that decides about access to devices, and attach it to a cgroup."""
+"""bpf(2): load a device access program, and attach it to a cgroup."""
 
 import ctypes
 import os

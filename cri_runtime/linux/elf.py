@@ -1,5 +1,4 @@
-"""Programs of a few instructions, made here and kept in memory: for processes in which an interpreter would be too
-much.
+"""Generates minimal in-memory ELF executables, for processes in which an interpreter would be too heavy.
 
 Source: elf(5); System V ABI; memfd_create(2).
 """
@@ -12,17 +11,17 @@ from knarr.linux import compat
 
 BASE = 0x400000
 START = 64 + 3 * 56
-"""Where the code begins in the file, behind the ELF header and three program headers. The file begins at BASE in
+"""The offset of the code in the file, after the ELF header and three program headers. The file is mapped at BASE in
 memory."""
 SCRATCH = BASE + (1 << 24)
 """The address of 64 bytes that a program may write to."""
 SEALS = compat.F_SEAL_SEAL | compat.F_SEAL_SHRINK | compat.F_SEAL_GROW | compat.F_SEAL_WRITE
 NUMBERS = {"x86_64": 62, "aarch64": 183}
-"""ELF's numbers of the supported machines."""
+"""The ELF machine numbers of the supported architectures."""
 
 
 def elf(machine: str, code: bytes) -> bytes:
-    """Pure: an ELF file with ``code``, which is not writable, and room at SCRATCH. Its stack is not executable."""
+    """Pure: an ELF file with read-only ``code``, and writable memory at SCRATCH. Its stack is not executable."""
     size = START + len(code)
     header = struct.pack(
         "<16sHHIQQQIHHHHHH", b"\x7fELF\2\1\1", 2, NUMBERS[machine], 1, BASE + START, 64, 0, 0, 64, 56, 3, 0, 0, 0
@@ -34,7 +33,7 @@ def elf(machine: str, code: bytes) -> bytes:
 
 
 def in_memory(name: str, content: bytes) -> int:
-    """A descriptor of a file in memory that can be executed, and that nobody can change. Raises OSError."""
+    """Create a sealed, executable memfd with this content, and return its descriptor. Raises OSError."""
     writable = compat.memfd_create(name, compat.MFD_CLOEXEC | compat.MFD_ALLOW_SEALING)
     try:
         os.write(writable, content)

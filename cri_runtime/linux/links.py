@@ -74,8 +74,8 @@ def _ifinfomsg(index: int = 0, flags: int = 0, change: int = 0) -> bytes:
 def add_bridge(name: str, mtu: int, mac: bytes) -> Request:
     """Create bridge ``name`` and bring it up. EEXIST when there is such a device.
 
-    Without a ``mac`` of its own a bridge takes the lowest of its ports, so each new pod could change it under the
-    others.
+    Without its own ``mac`` a bridge takes the lowest address of its ports, so each new pod could change it while other
+    pods use it.
     """
     body = _ifinfomsg(0, IFF_UP, IFF_UP) + attr(IFLA_IFNAME, name) + attr(IFLA_MTU, mtu) + attr(IFLA_ADDRESS, mac)
     body += nested(IFLA_LINKINFO, attr(IFLA_INFO_KIND, "bridge"))
@@ -107,8 +107,8 @@ def set_link_up(device: int | str) -> Request:
 
 
 def mac_of(address: Address) -> bytes:
-    """A locally administered MAC made of the address. So the entry in a neighbour's cache stays right when another pod
-    gets the address."""
+    """A locally administered MAC derived from the address, so that a neighbour's cache entry stays valid when another
+    pod gets the address."""
     return b"\x0a\x58" + address.packed
 
 
@@ -118,14 +118,14 @@ def set_mac(device: int | str, mac: bytes) -> Request:
 
 
 def without_link_local(name: int | str) -> Request:
-    """Keep the kernel from giving a device, which is still down, an IPv6 address by itself. Others can still be added.
+    """Prevent the kernel from generating an IPv6 address for a device that is still down. Others can still be added.
 
     For such an address the kernel sends half a dozen multicast packets, which a bridge forwards to all its ports.
     """
     mode = attr(IFLA_INET6_ADDR_GEN_MODE, bytes([IN6_ADDR_GEN_MODE_NONE]))
     body = _device(name) + nested(IFLA_AF_SPEC, nested(socket.AF_INET6, mode))
     no_ipv6 = frozenset({errno.EAFNOSUPPORT})
-    return Request(RTM_SETLINK, 0, body, f"keep device {name} from making an IPv6 address", no_ipv6)
+    return Request(RTM_SETLINK, 0, body, f"disable IPv6 address generation on device {name}", no_ipv6)
 
 
 def delete_link(name: str, tolerated: frozenset[int] = frozenset()) -> Request:
@@ -136,7 +136,7 @@ def delete_link(name: str, tolerated: frozenset[int] = frozenset()) -> Request:
 def set_master(name: str, bridge_index: int) -> Request:
     """Make a device a port of a bridge, and bring it up."""
     body = _ifinfomsg(0, IFF_UP, IFF_UP) + attr(IFLA_IFNAME, name) + attr(IFLA_MASTER, bridge_index)
-    return Request(RTM_SETLINK, 0, body, f"put device {name} into its bridge")
+    return Request(RTM_SETLINK, 0, body, f"add device {name} to its bridge")
 
 
 def set_hairpin(name: str) -> Request:
@@ -156,14 +156,14 @@ def _set_port_flag(name: str, flag: int, what: str) -> Request:
 
 
 def retire_link(name: str, group: int, tolerated: frozenset[int] = frozenset()) -> Request:
-    """Cut a device off: take it down and out of its bridge, and put it into ``group``, which :func:`delete_group`
+    """Disconnect a device: take it down and out of its bridge, and put it into ``group``, which :func:`delete_group`
     deletes.
 
     This takes microseconds. Deleting takes the kernel tens of milliseconds, as it waits for every CPU, but for many
     devices no longer than for one.
     """
     body = _ifinfomsg(0, 0, IFF_UP) + attr(IFLA_IFNAME, name) + attr(IFLA_MASTER, 0) + attr(IFLA_GROUP, group)
-    return Request(RTM_SETLINK, 0, body, f"cut off device {name}", tolerated)
+    return Request(RTM_SETLINK, 0, body, f"disconnect device {name}", tolerated)
 
 
 def delete_group(group: int, tolerated: frozenset[int] = frozenset()) -> Request:
@@ -174,19 +174,19 @@ def delete_group(group: int, tolerated: frozenset[int] = frozenset()) -> Request
 
 
 def get_link(name: int | str) -> Request:
-    """Ask for one device; the answer is an RTM_NEWLINK for :func:`parse_link`."""
+    """Query one device; the response is an RTM_NEWLINK for :func:`parse_link`."""
     return Request(RTM_GETLINK, 0, _device(name), f"find device {name}")
 
 
 def dump_ports(bridge_index: int) -> Request:
-    """Ask for all devices that are ports of a bridge."""
+    """List all devices that are ports of a bridge."""
     body = _ifinfomsg() + attr(IFLA_MASTER, bridge_index)
     return Request(RTM_GETLINK, NLM_F_DUMP, body, f"list the ports of bridge {bridge_index}")
 
 
 def add_address(index: int, address: Interface, tolerated: frozenset[int] = frozenset()) -> Request:
-    """Give a device an address, and with it the route to the address's network. An IPv6 address is usable at once: the
-    kernel does not ask for a second whether somebody else has it."""
+    """Give a device an address, and with it the route to the address's network. An IPv6 address is usable at once:
+    duplicate address detection, which takes a second, is disabled."""
     flags = IFA_F_NODAD if address.version == 6 else 0
     body = struct.pack("=BBBBi", FAMILIES[address.version], address.network.prefixlen, flags, RT_SCOPE_UNIVERSE, index)
     body += attr(IFA_LOCAL, address.packed) + attr(IFA_ADDRESS, address.packed)
@@ -198,7 +198,7 @@ def add_address(index: int, address: Interface, tolerated: frozenset[int] = froz
 def add_network_route(
     index: int, address: Interface, tolerated: frozenset[int] = frozenset(), network: Prefix | None = None
 ) -> Request:
-    """Add the route that the kernel makes with an IPv4 address of a device, or one to another ``network`` on its
+    """Add the route that the kernel creates with an IPv4 address of a device, or one to another ``network`` on its
     link."""
     network = network or address.network
     body = _rtmsg(network, RTPROT_KERNEL, RT_SCOPE_LINK) + attr(RTA_OIF, index) + attr(RTA_PREFSRC, address.packed)
@@ -220,7 +220,7 @@ def without_arp_proxy_delay(index: int) -> Request:
 
 def add_route(gateway: Address, mtu: int = 0, destination: Prefix | None = None, replaces: bool = True) -> Request:
     """Add the route to ``destination`` through ``gateway``; None is the default route. It takes packets up to ``mtu``
-    bytes; 0 is the device's MTU. Unless it ``replaces``, a route that is there stays."""
+    bytes; 0 is the device's MTU. Unless ``replaces`` is set, an existing route stays."""
     destination = destination or ip_network((bytes(len(gateway.packed)), 0))
     body = _rtmsg(destination, RTPROT_STATIC, RT_SCOPE_UNIVERSE) + attr(RTA_GATEWAY, gateway.packed)
     body += nested(RTA_METRICS, attr(RTAX_MTU, mtu)) if mtu else b""
@@ -229,7 +229,7 @@ def add_route(gateway: Address, mtu: int = 0, destination: Prefix | None = None,
 
 
 def dump_routes() -> Request:
-    """Ask for the routes of all tables; :func:`parse_route` decodes the answers."""
+    """List the routes of all tables; :func:`parse_route` decodes the responses."""
     return Request(RTM_GETROUTE, NLM_F_DUMP, bytes(12), "list the routes")
 
 
@@ -246,7 +246,7 @@ class Route:
     destination: Prefix
     device: int
     is_connected: bool
-    """Whether the kernel made the route for an address of the device."""
+    """Whether the kernel created the route for an address of the device."""
 
 
 def parse_route(message: Message) -> Route | None:

@@ -9,15 +9,15 @@ import os
 
 def members() -> dict:
     """The pids of each container that has processes, by the container's id."""
-    spaces: dict = {}
+    namespaces: dict = {}
     for name in os.listdir("/proc"):
         try:
             if name.isdigit():
-                spaces.setdefault(os.readlink(f"/proc/{name}/ns/mnt"), []).append(int(name))
-        except OSError:  # the process has ended, or is outside our user namespace
+                namespaces.setdefault(os.readlink(f"/proc/{name}/ns/mnt"), []).append(int(name))
+        except OSError:  # the process has exited, or is outside our user namespace
             continue
     containers: dict = {}
-    for pids in spaces.values():
+    for pids in namespaces.values():
         if container := next(filter(None, map(_container_of, pids)), ""):
             containers.setdefault(container, []).extend(pids)
     return containers
@@ -35,9 +35,9 @@ def _container_of(pid: int) -> str:
 
 def signal_all(container: str, number: int) -> None:
     """Send a signal to all processes of a container, also to those that they fork meanwhile."""
-    done: set = set()
-    while pids := set(members().get(container, ())) - done:
-        done |= pids
+    signalled: set = set()
+    while pids := set(members().get(container, ())) - signalled:
+        signalled |= pids
         for pid in pids:
             try:
                 os.kill(pid, number)

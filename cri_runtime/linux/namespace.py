@@ -44,14 +44,14 @@ def setdomainname(name: str) -> None:
 
 
 def loopback_up() -> None:
-    """Bring ``lo`` of this process's network namespace up, as netdevice(7) says. Raises OSError."""
+    """Bring up ``lo`` in this process's network namespace; see netdevice(7). Raises OSError."""
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM | socket.SOCK_CLOEXEC) as control:
         row = fcntl.ioctl(control, SIOCGIFFLAGS, struct.pack("16sh14x", b"lo", 0))
         fcntl.ioctl(control, SIOCSIFFLAGS, struct.pack("16sh14x", b"lo", struct.unpack("16sh14x", row)[1] | IFF_UP))
 
 
 _syscall = ctypes.PyDLL(None, use_errno=True).syscall
-"""It keeps the interpreter's lock, which a forked child must hold."""
+"""Keeps the GIL, which a forked child must hold."""
 _syscall.restype, _syscall.argtypes = ctypes.c_long, (ctypes.c_long, *[ctypes.c_void_p] * 5)
 _CLONE, _CLONE3 = (number_of(name, os.uname().machine) for name in ("clone", "clone3"))
 
@@ -99,6 +99,6 @@ def clone3(flags: int, cgroup: int = -1) -> tuple[int, int]:
 
 
 def fork_sibling(wait: bool) -> int:
-    """Fork a process whose parent is that of this one; returns its pid, and 0 in it. With ``wait``, return only when
-    it has executed a program or ended. It uses clone(2), since seccomp filters refuse clone3. Raises OSError."""
+    """Fork a sibling of this process; returns its pid, and 0 in the new process. With ``wait``, return only when the
+    sibling has called exec or exited. Uses clone(2), since seccomp filters refuse clone3. Raises OSError."""
     return check(_syscall(_CLONE, CLONE_PARENT | (CLONE_VFORK if wait else 0), 0, 0, 0, 0), "clone")

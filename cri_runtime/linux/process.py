@@ -1,5 +1,4 @@
-"""The attributes that a process sets for itself, or asks about itself: prctl(2), capabilities, limits, signals and
-descriptors."""
+"""Gets and sets attributes of the current process: prctl(2), capabilities, limits, signals and descriptors."""
 
 import ctypes
 import errno
@@ -84,7 +83,7 @@ def set_ambient(mask: int) -> None:
 
 
 def install_filter(program: bytes) -> None:
-    """seccomp(2): let a BPF program judge all further system calls. Raises OSError."""
+    """seccomp(2): filter all further system calls with a BPF program. Raises OSError."""
     address = ctypes.cast(ctypes.c_char_p(program), ctypes.c_void_p).value
     syscall("seccomp", SECCOMP_SET_MODE_FILTER, 0, struct.pack("<QQ", len(program) // 8, address))
 
@@ -101,7 +100,7 @@ def reset_signals() -> None:
 
 
 def leave_keyring() -> None:
-    """Get a session keyring of one's own: keyrings are in no namespace. Raises OSError."""
+    """Join a new session keyring, since keyrings are not namespaced. Raises OSError."""
     try:
         syscall("keyctl", KEYCTL_JOIN_SESSION_KEYRING, 0)
     except OSError as err:
@@ -109,16 +108,16 @@ def leave_keyring() -> None:
             raise
 
 
-def close_all_but(kept: Iterable[int], above: int) -> None:
-    """Close all descriptors with higher numbers than ``above``, but for ``kept``. Raises OSError."""
-    for end in sorted({fd for fd in kept if fd > above} | {2**32}):
+def close_all_but(keep: Iterable[int], above: int) -> None:
+    """Close all descriptors with higher numbers than ``above``, except those in ``keep``. Raises OSError."""
+    for end in sorted({fd for fd in keep if fd > above} | {2**32}):
         if above + 1 < end:
             syscall("close_range", above + 1, end - 1, 0)
         above = end
 
 
 def write(path: str, text: str) -> None:
-    """Write to a file of the kernel, in one call. Raises OSError."""
+    """Write to a kernel file, such as one in /proc, in one call. Raises OSError."""
     with Held(os.open(path, os.O_WRONLY)) as file:
         os.write(file, os.fsencode(text))
 

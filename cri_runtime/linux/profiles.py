@@ -79,14 +79,14 @@ BY_CAPABILITY = {
 """Allowed to a container whose bounding set has the capability."""
 
 REFUSED_FAMILIES = (38, 40)
-"""Refused families of sockets: AF_ALG, whose kernel side has had holes; AF_VSOCK, which reaches the machine's
+"""Denied socket families: AF_ALG, whose kernel side has had vulnerabilities; AF_VSOCK, which reaches the host's
 hypervisor, past every network namespace. socketcall(2) of i386 hides the family from a filter, and glibc has no other
 way to create a socket there. It is allowed, as in Docker and containerd."""
 INT = 0xFFFFFFFF
-"""The bits of an int argument that the kernel looks at."""
+"""The bits of an int argument that the kernel uses."""
 DENY = bpf.ERRNO | bpf.EPERM
 PERSONALITIES = (0x0, 0x8, 0x20000, 0x20008, 0xFFFFFFFF)
-"""Allowed arguments of personality(2): PER_LINUX and PER_LINUX32, each also with UNAME26; and to ask for the current
+"""Allowed arguments of personality(2): PER_LINUX and PER_LINUX32, each also with UNAME26; and to query the current
 one."""
 NEW_NAMESPACES = 0x7E020000
 """CLONE_NEW{NS,CGROUP,UTS,IPC,USER,PID,NET}."""
@@ -115,7 +115,7 @@ def default_profile(capabilities: Set[str]) -> Profile:
     rules += [Rule(tuple(names.split())) for name, names in BY_CAPABILITY.items() if name in capabilities]
     if "SYS_ADMIN" not in capabilities:
         rules.append(Rule(("clone",), args=(Arg(0, Op.MASKED_EQ, NEW_NAMESPACES, 0),)))
-        # The flags of clone3 lie in memory, which a filter cannot read. ENOSYS makes C libraries fall back to clone.
+        # The flags of clone3 are in memory, which a filter cannot read. ENOSYS makes C libraries fall back to clone.
         rules.append(Rule(("clone3",), bpf.ERRNO | bpf.ENOSYS))
     return Profile(DENY, tuple(rules), tuple(ABIS.values()))
 
@@ -127,13 +127,13 @@ def default_program(capabilities: frozenset[str], machine: str) -> bytes:
 
 
 class InvalidProfile(ValueError):
-    """The JSON is no profile as the OCI runtime specification defines it; the text names the place."""
+    """The JSON is not a valid OCI seccomp profile; the message names the field."""
 
 
 def parse_profile(
     text: str, capabilities: Set[str] = frozenset(), machine: str = "x86_64", kernel: str = "5.10"
 ) -> Profile:
-    """A profile from JSON, without the rules whose ``includes`` and ``excludes`` leave out a container with these
+    """Parse a JSON profile, without the rules whose ``includes`` and ``excludes`` rule out a container with these
     capabilities (without ``CAP_``) on this machine and kernel release. Raises InvalidProfile."""
     try:
         document = json.loads(text)

@@ -26,7 +26,7 @@ def bind_unix(directory: str, name: str) -> socket.socket:
 
 
 def connect_unix(directory: str, name: str) -> socket.socket:
-    """Connect to ``directory/name``. Raises OSError; ConnectionRefusedError when nobody listens any more."""
+    """Connect to ``directory/name``. Raises OSError; ConnectionRefusedError if no process is listening."""
     dirfd = os.open(directory, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
     connection = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
     try:

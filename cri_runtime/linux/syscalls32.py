@@ -114,8 +114,8 @@ def parse_numbers(text: str) -> dict[str, int]:
     """The numbers in one of the lists, by name."""
     numbers, number = {}, 0
     for word in text.split():
-        name, _, given = word.partition("=")
-        numbers[name] = number = int(given) if given else number + 1
+        name, _, explicit = word.partition("=")
+        numbers[name] = number = int(explicit) if explicit else number + 1
     return numbers
 
 

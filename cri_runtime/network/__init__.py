@@ -1,4 +1,4 @@
-"""Pod networks: the built-in bridge, and CNI plugins. Both keep :class:`cri_runtime.network.types.Network`."""
+"""Pod networks: the built-in bridge, and CNI plugins. Both implement :class:`cri_runtime.network.types.Network`."""
 
 from cri_runtime.network.bridge import BridgeNetwork
 from cri_runtime.network.cni import CNINetwork

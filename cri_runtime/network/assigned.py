@@ -1,4 +1,4 @@
-"""The bridge network of a node whose pod addresses the control plane chooses.
+"""The bridge network of a node whose pod CIDR is assigned by the control plane.
 
 The runtime starts before the node is registered, so it learns the range later, from the kubelet. The range is recorded,
 so that pods start after a reboot while no API server can be reached.
@@ -17,11 +17,11 @@ from knarr.files import replace_file
 
 log = logging.getLogger(__name__)
 
-WAITING = (False, "NetworkPluginNotReady", "the control plane has not given this node a range of pod addresses yet")
+WAITING = (False, "NetworkPluginNotReady", "the control plane has not assigned a pod CIDR to this node yet")
 
 
 class AssignedNetwork:
-    """See :class:`Network`. ``make`` creates the network for a range; ``record`` is the file that keeps the range."""
+    """See :class:`Network`. ``make`` creates the network for a CIDR; ``record`` is the file that stores the CIDR."""
 
     is_blind = True
 
@@ -31,7 +31,7 @@ class AssignedNetwork:
         self._live: set[str] = set()
         self._inner: Network | None = None
         with suppress(FileNotFoundError):
-            if pod_cidr := record.read_text().strip():  # an earlier release may have left it empty in a power cut
+            if pod_cidr := record.read_text().strip():  # an earlier release may have left it empty in a power failure
                 self._use(pod_cidr)
 
     def _use(self, pod_cidr: str) -> Network:
@@ -46,20 +46,20 @@ class AssignedNetwork:
         return self._inner
 
     async def assign(self, pod_cidr: str) -> None:
-        """Take a range, once. Another one is refused, because pods have addresses of the first. Raises NetworkError."""
+        """Accept a pod CIDR, once. A different one is rejected, since pods use the first. Raises NetworkError."""
         try:
-            wanted = str(IPv4Network(pod_cidr))
+            requested = str(IPv4Network(pod_cidr))
         except ValueError as err:
-            raise NetworkError(f"the range of pod addresses {pod_cidr!r} is no IPv4 network: {err}") from err
+            raise NetworkError(f"the pod CIDR {pod_cidr!r} is not an IPv4 network: {err}") from err
         if self._inner is not None:
-            if (current := self._record.read_text().strip()) != wanted:
-                remedy = f"to use {wanted}, run 'ctl down' and 'ctl up' on its machine"
-                raise NetworkError(f"the pods of this node have addresses of {current}: {remedy}")
+            if (current := self._record.read_text().strip()) != requested:
+                remedy = f"to use {requested}, run 'ctl down' and 'ctl up' on its host"
+                raise NetworkError(f"the pods of this node have addresses in {current}: {remedy}")
             return
         self._record.parent.mkdir(parents=True, exist_ok=True)
-        replace_file(self._record, f"{wanted}\n")
-        log.info("this node has its range of pod addresses", extra={"cidr": wanted})
-        network = self._use(wanted)
+        replace_file(self._record, f"{requested}\n")
+        log.info("pod CIDR assigned", extra={"cidr": requested})
+        network = self._use(requested)
         await network.setup()
         await network.reconcile(self._live)
 

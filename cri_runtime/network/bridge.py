@@ -1,7 +1,7 @@
 """The built-in network: one bridge per node, one veth pair and one address per pod, one nftables table. Each
 network of the container engine is another such bridge.
 
-Attaching writes the address's record first and then makes kernel objects, so after a crash at any point
+Attaching writes the address's record first and then creates kernel objects, so after a crash at any point
 :meth:`BridgeNetwork.reconcile` finds everything by record or as a port of the bridge. All kernel work happens in one
 thread with long-lived netlink sockets; only it enters other network namespaces, and only to open a socket there.
 """
@@ -42,10 +42,10 @@ CLUSTER_CIDRS = ("10.244.0.0/16", "10.96.0.0/16", "10.98.0.0/24")
 """The ranges of all nodes' pods, of services and of load balancers. Pods reach them without masquerade."""
 
 POOLS = ("addresses", "addresses6")
-"""The folders with the records of IPv4 and IPv6 addresses."""
+"""The directories with the records of IPv4 and IPv6 addresses."""
 
 LOOK_S = 3.0
-"""How often to look at the bridge and the sysctls, seconds. The kernel does not report all their changes."""
+"""How often to check the bridge and the sysctls, seconds. The kernel does not report all their changes."""
 
 GONE = frozenset({errno.ENODEV})
 EXISTS = frozenset({errno.EEXIST})
@@ -57,7 +57,7 @@ class BridgeNetwork:
     """The network of a node whose pods are ports of ``bridge``, with addresses of ``pod_cidr``. See :class:`Network`.
 
     ``state_dir`` holds the records; ``mtu`` 0 takes the default route's. The subnets of ``user`` replace
-    ``pod_cidr``. With ``host``, the node has a host network of its own instead of the machine's.
+    ``pod_cidr``. With ``host``, the node has its own host network namespace.
     """
 
     is_blind = True
@@ -78,7 +78,7 @@ class BridgeNetwork:
         self._mtu = mtu
         self._cluster = [IPv4Network(cidr) for cidr in cluster_cidrs]
         subnets: Sequence[str | Subnet] = user.subnets if user else [pod_cidr]
-        self._pools = [AddressPool(state_dir / name, each) for name, each in zip(POOLS, subnets, strict=False)]
+        self._pools = [AddressPool(state_dir / name, subnet) for name, subnet in zip(POOLS, subnets, strict=False)]
         self._pool = self._pools[0]  # that of IPv4
         self._ports = HostPorts(state_dir / "hostports", bridge, on_machine=host is None)
         self._namespace: HostNamespace | None = None
@@ -92,21 +92,21 @@ class BridgeNetwork:
         self._deleted = 0x6B6E0000 | zlib.crc32(bridge.encode()) & 0xFFFF
         self._thread = ThreadPoolExecutor(1, thread_name_prefix=f"network-{bridge}")
         self._deleter = ThreadPoolExecutor(1, thread_name_prefix=f"network-{bridge}-delete")
-        self._owed: set[str] | None = None  # the live sandboxes of a reconcile that waits for the setup
+        self._pending_reconcile: set[str] | None = None  # the live sandboxes of a reconcile that waits for the setup
         self._deletion: Future[None] | None = None
         self._state = (False, "NetworkPluginNotReady", "the bridge network is not set up yet")
-        # Made by the first _setup, used only in the thread:
+        # Created by the first _setup, used only in the thread:
         self._sockets: tuple[Netlink, Netlink] | None = None
         self._index = 0
-        self._owes_forwarding = False
+        self._enabled_forwarding = False
 
     # --- the contract ------------------------------------------------------------------------------------------------
 
     async def assign(self, pod_cidr: str) -> None:
-        """Do nothing: the settings have the range."""
+        """Do nothing: the pod CIDR is configured."""
 
     async def setup(self) -> None:
-        """Make or adopt the bridge, its address and its table; read the records. Raises NetworkError.
+        """Create or adopt the bridge, its address and its table; read the records. Raises NetworkError.
 
         When it fails the node is not ready, and each attach tries again.
         """
@@ -116,8 +116,8 @@ class BridgeNetwork:
             self._state = (False, "NetworkPluginNotReady", str(err))
             raise
         self._state = (True, "", "")
-        if self._owed is not None:
-            await self.reconcile(self._owed)
+        if self._pending_reconcile is not None:
+            await self.reconcile(self._pending_reconcile)
 
     async def attach(
         self, sandbox_id: str, netns: Path, pod: PodIdentity, port_mappings: Iterable[PortMapping] = ()
@@ -130,7 +130,7 @@ class BridgeNetwork:
         self,
         owner: str,
         netns: Path,
-        wanted: Sequence[Address] = (),
+        requested: Sequence[Address] = (),
         interface: str = INTERFACE,
         port_mappings: Iterable[PortMapping] = (),
     ) -> Attachment:
@@ -139,14 +139,14 @@ class BridgeNetwork:
         if not self._state[0]:
             await self.setup()
         try:
-            return await self._run(self._attach, owner, netns, wanted, interface, list(port_mappings))
+            return await self._run(self._attach, owner, netns, requested, interface, list(port_mappings))
         except asyncio.CancelledError:
             self._thread.submit(self._undo, owner)  # runs after the attach, which a cancel cannot stop
             raise
 
     async def publish(self, sandbox_id: str, port_mappings: Iterable[PortMapping]) -> None:
         """Replace the host ports of an attached pod, or of one in the node's own host network. Raises NetworkError; the
-        pod may have none then."""
+        pod may then have none."""
         if not self._state[0]:
             await self.setup()
         await self._run(self._publish, sandbox_id, list(port_mappings))
@@ -156,17 +156,17 @@ class BridgeNetwork:
         await self._run(self._private.add, sandbox_id, self._tables if self._state[0] else None)
 
     async def detach(self, sandbox_id: str, netns: Path | None = None) -> None:
-        """Cut the pod off and free its address and host ports. Idempotent.
+        """Disconnect the pod and release its address and host ports. Idempotent.
 
-        When this returns nothing reaches the pod; its device is deleted within some 20 ms, :meth:`aclose` waits for it.
+        On return the pod is unreachable. Its device is deleted within about 20 ms; :meth:`aclose` waits for that.
         """
         await self._run(self._detach, sandbox_id)
 
     async def reconcile(self, live: set[str]) -> None:
         """Free the addresses, host ports and devices of sandboxes that are not in ``live``. If the network is not set
         up yet, this happens after the setup."""
-        self._owed = None if self._state[0] else live
-        if self._owed is None:
+        self._pending_reconcile = None if self._state[0] else live
+        if self._pending_reconcile is None:
             await self._run(self._reconcile, live)
 
     def addresses_of(self, owner: str) -> list[str]:
@@ -178,7 +178,7 @@ class BridgeNetwork:
         return self._state
 
     async def keep(self) -> None:
-        """Repair what other programs do to the packet filter, the bridge and forwarding. Runs until cancelled."""
+        """Repair other programs' changes to the packet filter, the bridge and forwarding. Runs until cancelled."""
         await keep_all({self.table: self})
 
     async def repair(self) -> None:
@@ -193,7 +193,7 @@ class BridgeNetwork:
         """
         if not self._state[0]:
             return known
-        return await asyncio.get_running_loop().run_in_executor(self._thread, self._pass_filters, known)
+        return await asyncio.get_running_loop().run_in_executor(self._thread, self._open_firewalls, known)
 
     async def teardown(self) -> None:
         """Remove the bridge, its table, and what :meth:`setup` changed on the node."""
@@ -201,7 +201,7 @@ class BridgeNetwork:
         self._state = (False, "NetworkPluginNotReady", "the bridge network was torn down")
 
     async def aclose(self) -> None:
-        """Wait for deletions and close the sockets; pods keep their network. May be repeated."""
+        """Wait for deletions and close the sockets; pods keep their network. Idempotent."""
         await asyncio.to_thread(self._deleter.shutdown)
         await asyncio.to_thread(self._thread.shutdown)
         self._close()
@@ -226,8 +226,8 @@ class BridgeNetwork:
         self._mtu = self._mtu or firewall.uplink_mtu()
         self._adopt_bridge()
         self._write_table()
-        self._owes_forwarding = table_exists(self._tables, WITNESS)
-        self._pass_filters()
+        self._enabled_forwarding = table_exists(self._tables, WITNESS)
+        self._open_firewalls()
         self._routes.request(links.delete_group(self._deleted, tolerated=GONE))
 
     def _repair(self) -> None:
@@ -236,8 +236,8 @@ class BridgeNetwork:
             return
         self._adopt_bridge()
         if forward_packets(self._bridge, self._tables):
-            self._owes_forwarding = True
-            log.warning("another program turned net.ipv4.ip_forward off: it is on again, since pods need it")
+            self._enabled_forwarding = True
+            log.warning("another program disabled net.ipv4.ip_forward: re-enabled it, since pods need it")
 
     def _write_table(self) -> None:
         entries = [*self._ports.load(), *self._private.load()]
@@ -252,18 +252,18 @@ class BridgeNetwork:
         if self._namespace:
             self._namespace.publish(self._ports.all())
 
-    def _pass_filters(self, known: list[Table] | None = None) -> list[Table]:
-        """Make the node's other packet filters let pods through. It costs some 100 µs when nothing is missing."""
+    def _open_firewalls(self, known: list[Table] | None = None) -> list[Table]:
+        """Make the node's other packet filters accept pod traffic. Takes about 100 µs when nothing is missing."""
         if not table_exists(self._tables, self.table):
-            # Somebody flushed the ruleset, as nftables.service does on each reload. WITNESS is gone as well.
-            if self._owes_forwarding:
+            # Another program flushed the ruleset, as nftables.service does on each reload. The marker is gone too.
+            if self._enabled_forwarding:
                 self._tables.request(*nft.transaction([nft.add_table(WITNESS)]))
             self._write_table()
         uplink = firewall.uplink()
         samples = [packets.of_pods(self._bridge, str(pool.network[2]), uplink) for pool in self._pools]
         if self._host:
             samples.append(packets.of_pods(ruleset.link_of(self._bridge), self._host.address, uplink))
-        self._firewall.open([packet for each in samples for packet in each], known)
+        self._firewall.open([packet for sample in samples for packet in sample], known)
         return self._firewall.tables
 
     @property
@@ -289,7 +289,7 @@ class BridgeNetwork:
                 raise
         link = self._find(self._routes, self._bridge)
         if link.kind != "bridge":
-            raise DeviceConflict(f"device {self._bridge} is no bridge: remove it or choose another name for the bridge")
+            raise DeviceConflict(f"device {self._bridge} is not a bridge: remove it or choose another bridge name")
         self._routes.request(
             links.set_link_up(link.index),
             links.add_address(link.index, gateway, EXISTS),
@@ -320,10 +320,10 @@ class BridgeNetwork:
         return [*isolated, links.set_link_up(device)]
 
     def _attach(
-        self, owner: str, netns: Path, wanted: Sequence[Address], interface: str, mappings: list[PortMapping]
+        self, owner: str, netns: Path, requested: Sequence[Address], interface: str, mappings: list[PortMapping]
     ) -> Attachment:
         try:
-            by_version = {address.version: address for address in wanted}
+            by_version = {address.version: address for address in requested}
             addresses = [pool.allocate(owner, by_version.get(pool.network.version)) for pool in self._pools]
             device = self._connect(owner, netns, addresses, interface)
             self._publish(owner, mappings)
@@ -335,34 +335,34 @@ class BridgeNetwork:
     def _connect(self, owner: str, netns: Path, addresses: list[Interface], interface: str) -> Link:
         descriptor = os.open(netns, os.O_RDONLY | os.O_CLOEXEC)
         try:
-            index = self._plug(device_of(owner), descriptor, interface, mac_of(addresses[0]))
+            index = self._create_veth(device_of(owner), descriptor, interface, mac_of(addresses[0]))
             with links.inside(descriptor) as pod:
                 return self._configure(pod, index, addresses)
         finally:
             os.close(descriptor)
 
-    def _plug(self, device: str, netns: int, interface: str, mac: bytes) -> int:
+    def _create_veth(self, device: str, netns: int, interface: str, mac: bytes) -> int:
         """Create the veth pair, and return the index of the pod's end."""
-        plug = (
+        requests = (
             links.add_veth(device, self._index, self._mtu, interface, mac, netns),
             links.without_link_local(device),
             *self._port_flags(device),
             links.get_link(device),
         )
         try:
-            answers = self._routes.request(*plug)
+            responses = self._routes.request(*requests)
         except NetlinkError as err:
             if err.errno != errno.EEXIST:
                 raise
-            # An earlier attempt to attach this sandbox was cut short by a crash: replace its device.
+            # A crash interrupted an earlier attempt to attach this sandbox: replace its device.
             self._routes.request(links.delete_link(device, GONE))
-            answers = self._routes.request(*plug)
-        return links.parse_link(answers[0]).peer
+            responses = self._routes.request(*requests)
+        return links.parse_link(responses[0]).peer
 
     def _configure(self, pod: Netlink, index: int, addresses: list[Interface]) -> Link:
-        # Pods on other machines may be behind a tunnel, now or later. Larger datagrams would be lost there.
+        # Pods on other hosts may be behind a tunnel, now or later. Larger datagrams would be lost there.
         route = [] if self._user else [links.add_route(self._pool.gateway.ip, self._mtu - firewall.TUNNEL_BYTES)]
-        answers = pod.request(
+        responses = pod.request(
             links.set_link_up(links.LOOPBACK_INDEX),
             links.without_link_local(index),
             links.set_link_up(index),
@@ -371,7 +371,7 @@ class BridgeNetwork:
             *route,
             links.get_link(index),
         )
-        return links.parse_link(answers[0])
+        return links.parse_link(responses[0])
 
     def _publish(self, owner: str, mappings: list[PortMapping]) -> None:
         address = self._pool.address_of(owner)
@@ -424,9 +424,9 @@ class BridgeNetwork:
                 log.warning("cannot delete devices of stopped pods", extra={"cause": str(err)})
 
     def _reconcile(self, live: set[str]) -> None:
-        wanted = {device_of(sandbox_id) for sandbox_id in live}
-        ports = [links.parse_link(answer).name for answer in self._routes.request(links.dump_ports(self._index))]
-        self._delete_later([name for name in ports if name not in wanted])
+        live_devices = {device_of(sandbox_id) for sandbox_id in live}
+        ports = [links.parse_link(response).name for response in self._routes.request(links.dump_ports(self._index))]
+        self._delete_later([name for name in ports if name not in live_devices])
         self._ports.reconcile(live, self._tables)
         self._publish_inside()
         self._private.reconcile(live, self._tables)
@@ -453,7 +453,7 @@ class BridgeNetwork:
 
 
 async def keep_all(bridges: Mapping[str, BridgeNetwork]) -> None:
-    """Repair what other programs do to ``bridges``, with one watcher for all of them. Runs until cancelled.
+    """Repair other programs' changes to ``bridges``, with one watcher for all of them. Runs until cancelled.
 
     The keys are the names of their tables. The caller may add bridges at any time, and removes one before closing it.
     """
@@ -477,7 +477,7 @@ async def keep_all(bridges: Mapping[str, BridgeNetwork]) -> None:
                 try:
                     await bridge.repair()
                 except NetworkError as err:
-                    log.warning("cannot repair the network of the pods", extra={"cause": str(err)})
+                    log.warning("cannot repair the pod network", extra={"cause": str(err)})
 
 
 def device_of(sandbox_id: str) -> str:

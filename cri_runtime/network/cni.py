@@ -1,7 +1,7 @@
 """The network of a node with a CNI configuration: runs the plugins that attach pods, and keeps their results.
 
 A record is written before the first plugin runs, and removed after the last one has cleaned up. So after a crash
-:meth:`CNINetwork.reconcile` can undo even an ADD that was cut short at an unknown point: DEL is made for that.
+:meth:`CNINetwork.reconcile` can undo even an ADD that was interrupted at an unknown point: DEL is designed for that.
 
 Source: CNI specification 1.0.0.
 """
@@ -75,10 +75,10 @@ class CNINetwork:
         self._busy: dict[str, asyncio.Lock] = {}
 
     async def assign(self, pod_cidr: str) -> None:
-        """Do nothing: the settings have the range."""
+        """Do nothing: the pod CIDR is configured."""
 
     async def setup(self) -> None:
-        """Make the directory for the records."""
+        """Create the directory for the records."""
         self._records.mkdir(parents=True, exist_ok=True)
         for draft in self._records.glob(f"*{DRAFT_SUFFIX}"):  # a crash between writing and renaming
             draft.unlink()
@@ -109,9 +109,9 @@ class CNINetwork:
         return Attachment(addresses, device, mac)
 
     async def check(self, sandbox_id: str) -> None:
-        """CHECK with every plugin: is the pod's network still as ADD left it? Raises NetworkError when not.
+        """CHECK with every plugin that the pod's network is still as ADD left it. Raises NetworkError if not.
 
-        Skipped when the configuration says so, or has a version without CHECK (before 0.4.0).
+        Skipped if the configuration disables it, or has a version without CHECK (before 0.4.0).
         """
         record = Record.load(self._path(sandbox_id))
         config = NetworkConfig(**record.config)
@@ -122,7 +122,7 @@ class CNINetwork:
 
     async def publish(self, sandbox_id: str, port_mappings: Iterable[PortMapping]) -> None:
         """Raises NetworkError: CNI has no command for it."""
-        raise NetworkError("CNI plugins cannot change the host ports of a running pod: start it again")
+        raise NetworkError("CNI plugins cannot change the host ports of a running pod: restart it")
 
     async def make_private(self, sandbox_id: str) -> None:
         """Do nothing: the plugins decide who reaches their network."""
@@ -130,8 +130,8 @@ class CNINetwork:
     async def detach(self, sandbox_id: str, netns: Path | None = None) -> None:
         """DEL with every plugin, last first. Idempotent.
 
-        Without a namespace, plugins free what they hold elsewhere; what they made inside is gone with it. The recorded
-        path is not used: a process id in it may belong to another pod by now.
+        Without a namespace, plugins release what they hold elsewhere; what they created inside is gone with it. The
+        recorded path is not used: a process id in it may belong to another pod by now.
         """
         path = self._path(sandbox_id)
         async with self._lock(sandbox_id):
@@ -142,14 +142,13 @@ class CNINetwork:
         self._busy.pop(sandbox_id, None)
 
     async def reconcile(self, live: set[str]) -> None:
-        """DEL for every record whose sandbox is not in ``live``. The record of one that fails stays, for the next
-        time."""
+        """DEL for every record whose sandbox is not in ``live``. If that fails, the record stays for the next try."""
         for path in self._records.glob("*.json"):
             if path.stem not in live:
                 try:
                     await self.detach(path.stem)
                 except NetworkError as err:
-                    log.warning("a pod's network is not freed", extra={"sandbox": path.stem[:13], "cause": str(err)})
+                    log.warning("cannot release a pod's network", extra={"sandbox": path.stem[:13], "cause": str(err)})
 
     def ready(self) -> tuple[bool, str, str]:
         """CRI's NetworkReady condition: whether there is a usable configuration."""
@@ -163,7 +162,7 @@ class CNINetwork:
         """Do nothing: packet filters are up to the plugins."""
 
     async def teardown(self) -> None:
-        """Detach all pods that are left. What plugins made for all pods, such as a bridge, stays: CNI has no command
+        """Detach all remaining pods. What plugins created for all pods, such as a bridge, stays: CNI has no command
         for it."""
         await self.reconcile(set())
 
@@ -218,13 +217,13 @@ class CNINetwork:
             "CNI_ARGS": record.args,
             "CNI_PATH": str(self._bin_dir),
         }
-        code, out, complaint = await execute(self._bin_dir / name, environment, request, name, command)
+        code, out, stderr = await execute(self._bin_dir / name, environment, request, name, command)
         if code != 0:
-            raise failure_of(name, command, code, out, complaint)
+            raise failure_of(name, command, code, out, stderr)
         try:
             return json.loads(out) if out.strip() else None
-        except ValueError as bad:
-            raise PluginFailed(name, command, 6, f"its answer is no JSON: {out[:200]!r}") from bad
+        except ValueError as err:
+            raise PluginFailed(name, command, 6, f"its output is not JSON: {out[:200]!r}") from err
 
     def _path(self, sandbox_id: str) -> Path:
         return self._records / f"{sandbox_id}.json"
@@ -236,24 +235,24 @@ class CNINetwork:
 async def execute(
     program: Path, environment: dict[str, str], stdin: bytes, name: str, command: str
 ) -> tuple[int, bytes, bytes]:
-    """Run a plugin to its end. Raises PluginFailed when it cannot be run, or takes too long and is killed."""
+    """Run a plugin to completion. Raises PluginFailed if it cannot be run, or times out and is killed."""
     try:
         async with asyncio.timeout(PLUGIN_TIMEOUT_S):
-            done = await programs.run([program], stdin, env=environment)
+            result = await programs.run([program], stdin, env=environment)
     except TimeoutError as late:
-        raise PluginFailed(name, command, 11, f"no answer within {PLUGIN_TIMEOUT_S:.0f} s") from late
+        raise PluginFailed(name, command, 11, f"timed out after {PLUGIN_TIMEOUT_S:.0f} s") from late
     except OSError as err:
         raise PluginFailed(name, command, 5, f"cannot run {program}: {err.strerror}") from err
-    return done.returncode, done.stdout, done.stderr
+    return result.returncode, result.stdout, result.stderr
 
 
-def failure_of(name: str, command: str, code: int, out: bytes, complaint: bytes) -> PluginFailed:
+def failure_of(name: str, command: str, code: int, out: bytes, stderr: bytes) -> PluginFailed:
     """The error that a plugin reported: the error object on its stdout, else its stderr."""
     try:
-        said = json.loads(out)
-        return PluginFailed(name, command, int(said["code"]), str(said["msg"]), str(said.get("details", "")))
+        error = json.loads(out)
+        return PluginFailed(name, command, int(error["code"]), str(error["msg"]), str(error.get("details", "")))
     except (ValueError, KeyError, TypeError):
-        text = (complaint or out).decode(errors="replace").strip()
+        text = (stderr or out).decode(errors="replace").strip()
         return PluginFailed(name, command, code, text or f"exit code {code}")
 
 

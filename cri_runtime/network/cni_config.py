@@ -43,7 +43,7 @@ def load_config(path: Path) -> NetworkConfig:
     except (OSError, ValueError) as err:
         raise ConfigInvalid(f"CNI configuration {path}: {err}") from err
     if not isinstance(data, dict):
-        raise ConfigInvalid(f"CNI configuration {path} is no JSON object")
+        raise ConfigInvalid(f"CNI configuration {path} is not a JSON object")
     plugins = data.get("plugins") if path.suffix == ".conflist" else [data]
     if not data.get("name") or not isinstance(plugins, list) or not plugins:
         raise ConfigInvalid(f"CNI configuration {path} needs a name and at least one plugin")
@@ -52,7 +52,7 @@ def load_config(path: Path) -> NetworkConfig:
             raise ConfigInvalid(f"CNI configuration {path}: each plugin needs a type, the name of a program")
     version = str(data.get("cniVersion", "0.3.0"))
     if version not in VERSIONS:
-        raise ConfigInvalid(f"CNI configuration {path}: cniVersion {version} is none of {', '.join(VERSIONS)}")
+        raise ConfigInvalid(f"CNI configuration {path}: cniVersion {version} is not one of {', '.join(VERSIONS)}")
     return NetworkConfig(data["name"], version, plugins, bool(data.get("disableCheck", False)))
 
 
@@ -66,9 +66,9 @@ def request_of(
     """
     request = {key: value for key, value in plugin.items() if key not in ("capabilities", "args")}
     request |= {"cniVersion": config.version, "name": config.name}
-    declared = {name for name, wanted in plugin.get("capabilities", {}).items() if wanted}
-    if given := {name: value for name, value in runtime.items() if name in declared}:
-        request["runtimeConfig"] = given
+    declared = {name for name, enabled in plugin.get("capabilities", {}).items() if enabled}
+    if values := {name: value for name, value in runtime.items() if name in declared}:
+        request["runtimeConfig"] = values
     if previous is not None:
         request["prevResult"] = previous
     return request
@@ -104,13 +104,13 @@ def _bandwidth(annotations: Mapping[str, str]) -> dict[str, int]:
 def _quantity(name: str, text: str) -> int:
     parts = re.fullmatch(r"(\d+(?:\.\d+)?)([kMGTP]|[KMGTP]i|)", text)
     if parts is None:
-        raise ConfigInvalid(f'annotation {name}: "{text}" is no number of bits per second, such as 10M')
+        raise ConfigInvalid(f'annotation {name}: "{text}" is not a rate in bits per second, such as 10M')
     base, power = (1024, "KMGTP") if parts[2].endswith("i") else (1000, "kMGTP")
     return int(float(parts[1]) * base ** (power.index(parts[2][0]) + 1 if parts[2] else 0))
 
 
 def arguments(pod: PodIdentity, sandbox_id: str) -> str:
-    """CNI_ARGS, as Kubernetes' runtimes give them."""
+    """CNI_ARGS, as Kubernetes runtimes pass them."""
     pairs = {
         "IgnoreUnknown": "1",
         "K8S_POD_NAMESPACE": pod.namespace,
@@ -122,7 +122,7 @@ def arguments(pod: PodIdentity, sandbox_id: str) -> str:
 
 
 def addresses_of(result: Mapping[str, Any]) -> tuple[list[str], str, str]:
-    """(IPs, device, MAC) of the pod in a plugin's result: IPv4 first, devices in other namespaces left out."""
+    """(IPs, device, MAC) of the pod in a plugin's result: IPv4 first, without devices in other namespaces."""
     interfaces = result.get("interfaces", [])
     inside = {i for i, interface in enumerate(interfaces) if interface.get("sandbox")}
     addresses = [ip["address"].partition("/")[0] for ip in result.get("ips", []) if ip.get("interface", 0) in inside]

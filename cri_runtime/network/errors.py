@@ -2,11 +2,11 @@
 
 NetworkError
 ├── AddressesExhausted   every address of the pod CIDR is taken
-├── AddressTaken         somebody else has the address that was asked for
+├── AddressTaken         the requested address is in use
 ├── HostPortTaken        another pod has the host port
 ├── DeviceConflict       the bridge's name belongs to some other device
 ├── ConfigInvalid        a CNI configuration cannot be used
-├── PluginFailed         a CNI plugin refused; carries its code, message and details
+├── PluginFailed         a CNI plugin failed; carries its code, message and details
 └── KernelRefused        a netlink request failed; chained to the OSError
 """
 
@@ -20,7 +20,7 @@ class AddressesExhausted(NetworkError):
 
 
 class AddressTaken(NetworkError):
-    """Somebody else has the address that was asked for."""
+    """The requested address is in use."""
 
 
 class HostPortTaken(NetworkError):
@@ -28,7 +28,7 @@ class HostPortTaken(NetworkError):
 
 
 class DeviceConflict(NetworkError):
-    """The bridge's name belongs to a device that is no bridge."""
+    """The bridge's name belongs to a device that is not a bridge."""
 
 
 class ConfigInvalid(NetworkError):
@@ -36,11 +36,11 @@ class ConfigInvalid(NetworkError):
 
 
 class KernelRefused(NetworkError):
-    """The kernel refused a netlink request; the cause says which and why."""
+    """The kernel rejected a netlink request; ``__cause__`` has the details."""
 
 
 class PluginFailed(NetworkError):
-    """A CNI plugin answered with an error, or not at all (CNI 1.0, section 5 "Error")."""
+    """A CNI plugin returned an error or did not respond (CNI 1.0, section 5 "Error")."""
 
     def __init__(self, plugin: str, command: str, code: int, message: str, details: str = "") -> None:
         super().__init__(f"CNI plugin {plugin} failed to {command}: {message}" + (f" ({details})" if details else ""))

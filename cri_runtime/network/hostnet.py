@@ -1,14 +1,14 @@
-"""The host network of a node that shares its machine with other nodes (``ctl up --nodes``).
+"""The host network of a node that shares its host with other nodes (``ctl up --nodes``).
 
 The node's hostNetwork pods join a network namespace that has the node's address, so each node has its own ports. The
-runtime, the kubelet, the proxy and the bridge stay in the machine's namespace::
+runtime, the kubelet, the proxy and the bridge stay in the host's namespace::
 
-    pods ── bridge B, 10.244.1.1/24 ── machine ── link Bh, 10.244.1.1/32 ── eth0, 10.244.1.254/32: hostNetwork pods
+    pods ── bridge B, 10.244.1.1/24 ── host ── link Bh, 10.244.1.1/32 ── eth0, 10.244.1.254/32: hostNetwork pods
 
-The link is routed, and not a port of the bridge. So every packet for the node's address passes the machine's packet
+The link is routed, and not a port of the bridge. So every packet for the node's address passes the host's packet
 filter, which redirects host ports, node ports and the kubelet's port without changing the source address that network
-policies check. The address is in the pod CIDR, which other machines already route; the bridge answers ARP requests
-for it. Connections from the namespace to its own addresses never reach the machine, so it has a table of its own.
+policies check. The address is in the pod CIDR, which other hosts already route; the bridge answers ARP requests
+for it. Connections from the namespace to its own addresses never reach the host, so it has a table of its own.
 
 A bind mount keeps the namespace alive while the runtime restarts. Everything else is derived from the settings and
 the records of the host ports, and :meth:`HostNamespace.converge` restores whatever is missing.
@@ -33,9 +33,9 @@ EXISTS = frozenset({errno.EEXIST})
 
 
 class HostNamespace:
-    """The namespace and its link to the machine. ``gateway`` is the address of the bridge. Not thread-safe.
+    """The namespace and its link to the host. ``gateway`` is the address of the bridge. Not thread-safe.
 
-    Its methods get netlink sockets of the machine's namespace, and raise OSError.
+    Its methods get netlink sockets of the host's namespace, and raise OSError.
     """
 
     def __init__(self, host: HostNetwork, bridge: str, gateway: str) -> None:
@@ -45,19 +45,19 @@ class HostNamespace:
         self._sockets: tuple[Netlink, Netlink] | None = None
         self._ports: list[HostPort] | None = None
 
-    def converge(self, machine: Netlink, bridge_index: int, mtu: int) -> None:
+    def converge(self, host_netlink: Netlink, bridge_index: int, mtu: int) -> None:
         """Create or adopt the namespace, its link, addresses and routes, and its table."""
         netns.ensure(self._host.netns)
         with netns.opened(self._host.netns) as descriptor:
             with netns.entered(descriptor):
                 self._sockets = self._sockets or (Netlink(), Netlink(NETLINK_NETFILTER))
             routes, tables = self._sockets
-            inner = _index_of(routes, INTERFACE) or self._connect(machine, routes, descriptor, mtu)
+            inner = _index_of(routes, INTERFACE) or self._connect(host_netlink, routes, descriptor, mtu)
             with netns.entered(descriptor):
                 (DEVICES / INTERFACE / "route_localnet").write_text("1")  # for host ports on 127.0.0.1
-        outer = _index_of(machine, self.link)
+        outer = _index_of(host_netlink, self.link)
         (DEVICES / self.link / "forwarding").write_text("1")
-        machine.request(
+        host_netlink.request(
             links.set_link_up(outer),
             links.add_address(outer, self._gateway, EXISTS),
             links.add_network_route(outer, self._gateway, EXISTS, self._address.network),
@@ -95,12 +95,14 @@ class HostNamespace:
             kernel.close()
         self._sockets = self._ports = None
 
-    def _connect(self, machine: Netlink, routes: Netlink, descriptor: int, mtu: int) -> int:
+    def _connect(self, host_netlink: Netlink, routes: Netlink, descriptor: int, mtu: int) -> int:
         """Create the veth pair, and return the index of the namespace's end."""
-        machine.request(links.delete_link(self.link, GONE))  # the kernel may still be removing an earlier namespace
+        host_netlink.request(
+            links.delete_link(self.link, GONE)
+        )  # the kernel may still be removing an earlier namespace
         mac = links.mac_of(self._address)
-        machine.request(links.add_veth(self.link, 0, mtu, INTERFACE, mac, descriptor))
-        machine.request(links.without_link_local(self.link))
+        host_netlink.request(links.add_veth(self.link, 0, mtu, INTERFACE, mac, descriptor))
+        host_netlink.request(links.without_link_local(self.link))
         routes.request(links.without_link_local(INTERFACE))
         return _index_of(routes, INTERFACE)
 

@@ -1,8 +1,8 @@
 """Host ports: which port of the node leads to which pod. Each sandbox has a record on disk, and entries in the table's
 maps.
 
-:meth:`HostPorts.load` rebuilds the kernel's maps from the records. A record is renamed into place, so it is whole or
-absent.
+:meth:`HostPorts.load` rebuilds the kernel's maps from the records. A record is renamed into place, so it is complete
+or absent.
 """
 
 import errno
@@ -42,12 +42,12 @@ class HostPort:
 
     @property
     def map(self) -> str:
-        """The map that holds it."""
+        """The nftables map that holds this mapping."""
         return HOSTPORTS_AT if self.host_ip else HOSTPORTS
 
     @property
     def key(self) -> bytes:
-        """Its key there."""
+        """The key in that map."""
         address = nft.ipv4(self.host_ip) if self.host_ip else b""
         return address + nft.protocol(self.protocol) + nft.port(self.host_port)
 
@@ -57,7 +57,7 @@ class HostPort:
         return nft.ipv4(self.pod_ip) + nft.port(self.container_port)
 
     def collides(self, other: "HostPort") -> bool:
-        """Whether both want the same connections."""
+        """Whether both mappings match the same connections."""
         share_address = not (self.host_ip and other.host_ip) or self.host_ip == other.host_ip
         return (self.protocol, self.host_port) == (other.protocol, other.host_port) and share_address
 
@@ -95,7 +95,7 @@ def additions(table: str, ports: Iterable[HostPort]) -> list[Request]:
 
 
 def mapped(kernel: Netlink, chain: str = HOSTPORTS) -> Iterator[HostPort]:
-    """The host ports of this machine, without their targets: those of all our tables that have ``chain``."""
+    """The host ports of this host, without their targets: those of all knarr tables that have ``chain``."""
     for (_, table), named in chains(kernel.request(nft.dump(nft.GETCHAIN))).items():
         if table.startswith(OUR_TABLES) and chain in named:
             with suppress(NetlinkError):  # the network was just removed
@@ -108,7 +108,7 @@ def mapped(kernel: Netlink, chain: str = HOSTPORTS) -> Iterator[HostPort]:
 class HostPorts:
     """The host ports of all sandboxes of one bridge. Invariant: records, ``_held`` and the kernel's maps agree.
 
-    ``on_machine``: they are ports of the machine's addresses, as those of containers are.
+    ``on_machine``: they are ports of the host's addresses, as those of containers are.
     """
 
     def __init__(self, directory: Path, bridge: str, on_machine: bool = True) -> None:
@@ -125,7 +125,7 @@ class HostPorts:
         for path in list(self._directory.glob("*.json")):
             try:
                 self._held[path.stem] = [from_stored(HostPort, port) for port in json.loads(path.read_bytes())]
-            except ValueError:  # truncated by a power cut, which has also ended the sandbox
+            except ValueError:  # truncated by a power failure, which has also stopped the sandbox
                 path.unlink()
         return additions(self._table, self.all())
 
@@ -147,7 +147,7 @@ class HostPorts:
         except NetlinkError as err:
             self._forget(owner)
             if err.errno == errno.EEXIST:
-                raise HostPortTaken(f"one of the host ports {', '.join(map(str, ports))} is mapped already") from err
+                raise HostPortTaken(f"one of the host ports {', '.join(map(str, ports))} is already mapped") from err
             raise
         forget_ports(kernel, {port.host_port for port in ports if port.protocol == UDP})
 
@@ -159,7 +159,7 @@ class HostPorts:
             try:
                 kernel.request(*nft.transaction([nft.delete_elements(self._table, port.map, [port.key])]))
             except NetlinkError as err:
-                if err.errno != errno.ENOENT:  # somebody flushed the table, so the port is closed
+                if err.errno != errno.ENOENT:  # another program flushed the table, so the port is closed
                     raise
         for address in {port.pod_ip for port in self._held[owner] if port.protocol == UDP}:
             forget_pod(kernel, IPv4Address(address))
@@ -175,7 +175,7 @@ class HostPorts:
         for port in ports:
             if (port.map, port.key) in holders:
                 raise HostPortTaken(f"host port {port} belongs to sandbox {holders[port.map, port.key][:13]}")
-        # The pod networks of other clusters on this machine may have the same port. The networks of containers may not.
+        # The pod networks of other clusters on this host may have the same port. Docker networks may not.
         numbers = {port.host_port for port in ports}
         for other in mapped(kernel, ISOLATE) if self._on_machine else ():
             if other.host_port in numbers and any(map(other.collides, ports)):

@@ -1,7 +1,6 @@
-"""Which pod has which address: one symbolic link per address, with the address as its name and the owner's id as its
-target.
+"""IP address management: one symbolic link per address, named after the address, with the owner's id as its target.
 
-``symlink(2)`` is atomic and exclusive and holds the owner in the link itself, so a record is whole or absent, two
+``symlink(2)`` is atomic and exclusive and holds the owner in the link itself, so a record is complete or absent, two
 writers cannot take the same address, and ``ls -l`` shows the pool. The records need not survive a reboot, since pods
 and their addresses do not. So nothing is synced.
 """
@@ -17,14 +16,14 @@ from cri_runtime.network.types import Subnet
 class AddressPool:
     """The addresses of a node's pod CIDR, whose first host address is the gateway's, or of a user's :class:`Subnet`.
 
-    A freed address of a pod rests for a while, since services may still lead to it. A subnet gives out its lowest free
-    address, as docker does: so a container that restarts mostly keeps its address.
+    A pod's address is not reused right after its release, since services may still route to it. A subnet allocates its
+    lowest free address, as Docker does, so a container that restarts usually keeps its address.
 
     Not thread-safe. Invariant: ``_owners`` mirrors the directory.
     """
 
     def __init__(self, directory: Path, cidr: str | Subnet) -> None:
-        self._rests = isinstance(cidr, str)
+        self._delays_reuse = isinstance(cidr, str)
         subnet = Subnet(cidr) if isinstance(cidr, str) else cidr
         self.network = ip_network(subnet.cidr)
         self.gateway = ip_interface(f"{subnet.gateway or self.network[1]}/{self.network.prefixlen}")
@@ -39,26 +38,26 @@ class AddressPool:
         self._reserved.add(address)
 
     def load(self) -> None:
-        """Read the records. The search for free addresses continues after the youngest, so that a freed one rests for a
-        while.
+        """Read the records. The search for free addresses continues after the newest, to delay the reuse of released
+        addresses.
 
         Links that name no address of this pool are left alone: they belong to an earlier CIDR, see :meth:`reconcile`.
         """
         self._directory.mkdir(parents=True, exist_ok=True)
         links = sorted(self._directory.iterdir(), key=lambda link: link.lstat().st_mtime_ns)
         self._owners = {ip_address(link.name): str(link.readlink()) for link in links}
-        mine = [address for address in self._owners if address in self.network]
-        self._next = (int(mine[-1]) - int(self._dynamic[0]) + 1) if mine else 0
+        in_pool = [address for address in self._owners if address in self.network]
+        self._next = (int(in_pool[-1]) - int(self._dynamic[0]) + 1) if in_pool else 0
 
-    def allocate(self, owner: str, wanted: Address | None = None) -> Interface:
-        """Take ``wanted``, or else a free address, for ``owner``. An owner has one address: a second call returns the
-        same.
+    def allocate(self, owner: str, requested: Address | None = None) -> Interface:
+        """Allocate ``requested``, or else a free address, to ``owner``. An owner has one address: a second call returns
+        the same.
 
         Raises AddressesExhausted, AddressTaken.
         """
         address = self.address_of(owner)
         if address is None:
-            address = wanted or self._free()
+            address = requested or self._free()
             if address in self._owners or address in self._reserved:
                 raise AddressTaken(f"Address already in use: {address}")
             (self._directory / str(address)).symlink_to(owner)
@@ -66,14 +65,14 @@ class AddressPool:
         return ip_interface(f"{address}/{self.network.prefixlen}")
 
     def _free(self) -> Address:
-        first, size = self._next if self._rests else 0, self._dynamic.num_addresses
+        first, size = self._next if self._delays_reuse else 0, self._dynamic.num_addresses
         for offset in range(first, first + size):
             address = self._dynamic[offset % size]
             if address not in self._owners and address not in self._reserved:
                 self._next = offset % size + 1
                 return address
         count = size - sum(address in self._dynamic for address in self._reserved)
-        remedy = "remove pods from this node" if self._rests else "stop containers, or use a larger subnet"
+        remedy = "remove pods from this node" if self._delays_reuse else "stop containers, or use a larger subnet"
         raise AddressesExhausted(f"all {count} addresses of {self._dynamic} are taken: {remedy}")
 
     def address_of(self, owner: str) -> Address | None:

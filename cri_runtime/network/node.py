@@ -1,5 +1,4 @@
-"""The settings that a pod network reads and changes on the node itself: packet forwarding, and whether its table is
-there."""
+"""Node-wide network settings that a pod network reads and changes: packet forwarding, and its nftables table."""
 
 import errno
 import fcntl
@@ -15,7 +14,7 @@ from knarr.linux.netlink import NETLINK_NETFILTER, Netlink
 from knarr.linux.trees import remove_tree
 
 USER_BRIDGES = "bridges"
-"""The folder in the runtime's ``--state`` with the records of the container engine's bridges."""
+"""The directory in the runtime's ``--state`` with the records of the container engine's bridges."""
 FORWARDING = Path("/proc/sys/net/ipv4/ip_forward")
 DEVICES = Path("/proc/sys/net/ipv4/conf")
 WITNESS = "knarr_turned_on_forwarding"
@@ -25,7 +24,7 @@ FORWARDING_IPV6, WITNESS_IPV6 = DEVICES_IPV6 / "all/forwarding", "knarr_turned_o
 
 
 def table_exists(tables: Netlink, name: str) -> bool:
-    """Whether there is an nftables table ``name`` of ours."""
+    """Whether the nftables table ``name`` exists."""
     return bool(tables.request(nft.get_table(name)))
 
 
@@ -33,7 +32,7 @@ def table_exists(tables: Netlink, name: str) -> bool:
 def _lock() -> Iterator[None]:
     """Keep the other runtimes of this network namespace from reading or changing the forwarding meanwhile.
 
-    Otherwise a runtime that ends could turn it off just after one that starts has found it on.
+    Otherwise a runtime that exits could turn it off just after one that starts has found it on.
     """
     with locks.open_lock(locks.FORWARDING) as file:
         fcntl.flock(file, fcntl.LOCK_EX)
@@ -58,12 +57,12 @@ def forward_packets(bridge: str, tables: Netlink) -> bool:
 
 
 def forward_ipv6(tables: Netlink) -> None:
-    """Let the node route IPv6. Its devices go on listening to routers, or it would lose its own default route."""
+    """Let the node route IPv6. Its devices keep accepting router advertisements, or it would lose its default route."""
     with _lock():
         if FORWARDING_IPV6.read_text().strip() == "0":
             tables.request(*nft.transaction([nft.add_table(WITNESS_IPV6)]))
             for setting in DEVICES_IPV6.glob("*/accept_ra"):
-                with suppress(FileNotFoundError):  # pods end all the time, and their devices with them
+                with suppress(FileNotFoundError):  # pods and their devices can disappear at any time
                     if setting.read_text().strip() == "1" and setting.parent.name != "default":
                         setting.write_text("2")
             FORWARDING_IPV6.write_text("1")
@@ -79,15 +78,15 @@ def remove_bridge(bridge: str, routes: Netlink, tables: Netlink) -> None:
         stop_forwarding(tables)
 
 
-def remove_user_bridge(folder: Path) -> None:
-    """Remove a bridge of the container engine, by its folder in USER_BRIDGES, which has its name. Raises OSError."""
+def remove_user_bridge(directory: Path) -> None:
+    """Remove a bridge of the container engine, given its directory in USER_BRIDGES. Raises OSError."""
     with Netlink() as routes, Netlink(NETLINK_NETFILTER) as tables:
-        remove_bridge(folder.name, routes, tables)
-    remove_tree(folder)
+        remove_bridge(directory.name, routes, tables)
+    remove_tree(directory)
 
 
 def firewall_of(bridge: str, tables: Netlink) -> Firewall:
-    """What lets the packets of a bridge pass other firewalls."""
+    """The firewall adapter that lets the packets of a bridge pass other firewalls."""
     return Firewall(f"pods of {bridge}", tables)
 
 
@@ -96,7 +95,7 @@ def stop_forwarding(tables: Netlink) -> None:
     with _lock():
         if any(pod_bridges()):
             return
-        for witness, setting in ((WITNESS, FORWARDING), (WITNESS_IPV6, FORWARDING_IPV6)):
-            if table_exists(tables, witness):
-                tables.request(*nft.transaction([nft.delete_table(witness)]))
+        for marker, setting in ((WITNESS, FORWARDING), (WITNESS_IPV6, FORWARDING_IPV6)):
+            if table_exists(tables, marker):
+                tables.request(*nft.transaction([nft.delete_table(marker)]))
                 setting.write_text("0")

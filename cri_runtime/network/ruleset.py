@@ -16,13 +16,13 @@ on a node::
                            iifname != loopback0 ip daddr 127.0.0.0/8 return  # not our loopback: a neighbor sent it
                            jump hostports }
         chain output     { type nat hook output priority dstnat;      jump hostports }
-        chain hostports  { ip daddr != P ip daddr C return                # another node on this machine has it
+        chain hostports  { ip daddr != P ip daddr C return                # another node on this host has it
                            ip daddr != P ip daddr S return                # service addresses are local too (AnyIP)
                            fib daddr type local dnat ip to ip daddr . meta l4proto . th dport map @hostports_at
                            fib daddr type local dnat ip to meta l4proto . th dport map @hostports }
         chain postrouting { type nat hook postrouting priority srcnat
                            ct status dnat ip saddr P ip daddr P masquerade   # a pod reaches a pod by host port
-                           ip saddr 127.0.0.0/8 oifname B masquerade         # this machine uses localhost
+                           ip saddr 127.0.0.0/8 oifname B masquerade         # this host uses localhost
                            ip saddr P ip daddr C return                      # pods see each other's own addresses
                            ip saddr P ip daddr != P oifname != B masquerade }
         chain shield     { type filter hook forward priority -150
@@ -54,7 +54,7 @@ this chain in place of ``shield``::
                            iifname B ip daddr C drop }
 
 A node with a :class:`HostNetwork` has the address ``N``, and its bridge has ``G``. Its host ports are not ports of the
-machine, so it has this chain in place of ``hostports``. Its link gets the same marks as the bridge::
+host, so it has this chain in place of ``hostports``. Its link gets the same marks as the bridge::
 
         chain node_address { ip daddr N dnat ip to ... map @hostports_at, @hostports
                            ip daddr G dnat ip to ... map @hostports_at, @hostports
@@ -93,7 +93,7 @@ PRIORITY_RAW, PRIORITY_DSTNAT, PRIORITY_SRCNAT = -300, -100, 100
 
 
 def table_of(bridge: str) -> str:
-    """The table's name: one per bridge, so that a machine can have several networks."""
+    """The table's name: one per bridge, so that a host can have several networks."""
     return f"knarr_{bridge}"
 
 
@@ -110,7 +110,7 @@ def replace_table(
     user: UserNetwork | None = None,
     host: HostNetwork | None = None,
 ) -> list[Request]:
-    """The transaction that makes the table as described above, whatever it was before, with ``entries`` in its sets.
+    """The transaction that replaces the table with the one described above, with ``entries`` in its sets.
 
     ``cluster`` are the ranges of other nodes' pods and of services: reached without masquerade, and never host ports.
     The range of the pods comes first. Its local addresses lead to the host ports of a ``user``'s network, too.
@@ -141,18 +141,18 @@ def replace_inner_table(
     listening: Iterable[tuple[int, int]],
     entries: Iterable[Request],
 ) -> list[Request]:
-    """The transaction that makes the table inside the namespace of ``host``, with ``entries`` in its maps.
+    """The transaction that replaces the table inside the namespace of ``host``, with ``entries`` in its maps.
 
     ``listening``: the protocols and ports that hostNetwork pods serve themselves.
     """
     local = [*nft.match_local_destination(), *nft.match_ipv4()]
     rules = [
         *(
-            [*nft.match_protocol(each), *nft.match_ports(port, port), nft.verdict(nft.RETURN)]
-            for each, port in listening
+            [*nft.match_protocol(protocol), *nft.match_ports(port, port), nft.verdict(nft.RETURN)]
+            for protocol, port in listening
         ),
         *_to_pods(local),
-        *_to_machine(local, host, gateway),
+        *_to_host(local, host, gateway),
     ]
     from_loopback = [*nft.match_ipv4(), *_network("source", LOOPBACK), *nft.match_device("out", device)]
     return nft.transaction(
@@ -203,7 +203,7 @@ def _node_address(table: str, host: HostNetwork, gateway: IPv4Address) -> list[R
     to_node, to_bridge = (
         [*nft.match_ipv4(), *_network("destination", IPv4Network(address))] for address in (host.address, gateway)
     )
-    rules = [*_to_pods(to_node), *_to_pods(to_bridge), *_to_machine(to_node, host, gateway)]
+    rules = [*_to_pods(to_node), *_to_pods(to_bridge), *_to_host(to_node, host, gateway)]
     return _translation(table, NODE_ADDRESS, rules)
 
 
@@ -219,8 +219,8 @@ def _to_pods(match: list[bytes]) -> list[list[bytes]]:
     return [[*match, *lookup, nft.dnat(nft.R0, nft.R1)] for lookup in (one_address, anywhere)]
 
 
-def _to_machine(match: list[bytes], host: HostNetwork, gateway: IPv4Address) -> list[list[bytes]]:
-    """The rules that redirect the kubelet's port and node ports to the machine, where their servers listen."""
+def _to_host(match: list[bytes], host: HostNetwork, gateway: IPv4Address) -> list[list[bytes]]:
+    """The rules that redirect the kubelet's port and node ports to the host, where their servers listen."""
     kubelet, node_ports = (host.kubelet_port, host.kubelet_port), (NODE_PORTS[0], NODE_PORTS[-1])
     translate = [nft.load(gateway.packed, nft.R0), nft.load_port(nft.R1), nft.dnat(nft.R0, nft.R1)]
     return [
@@ -284,15 +284,15 @@ def _shield(table: str, bridge: str, cluster: Sequence[IPv4Network]) -> list[Req
 
 def _isolate(table: str, bridge: str, cluster: Sequence[IPv4Network], user: UserNetwork) -> list[Request]:
     drop, accept = nft.verdict(nft.DROP), nft.verdict(nft.ACCEPT)
-    to_it, from_it = nft.match_device("out", bridge), nft.match_device("in", bridge)
-    entering = [*to_it, *nft.match_device("in", bridge, equal=False)]
-    leaving = [*from_it, *nft.match_device("out", bridge, equal=False)]
+    to_bridge, from_bridge = nft.match_device("out", bridge), nft.match_device("in", bridge)
+    entering = [*to_bridge, *nft.match_device("in", bridge, equal=False)]
+    leaving = [*from_bridge, *nft.match_device("out", bridge, equal=False)]
     rules = [
         *([[*leaving, drop], [*entering, drop]] if user.is_internal else []),
         [*nft.match_underway(), accept],
         [*nft.match_dnatted(), accept],
-        [*(entering if user.has_icc else to_it), drop],
-        *([*from_it, *nft.match_ipv4(), *_network("destination", net), drop] for net in cluster),
+        [*(entering if user.has_icc else to_bridge), drop],
+        *([*from_bridge, *nft.match_ipv4(), *_network("destination", net), drop] for net in cluster),
     ]
     chain = nft.add_base_chain(table, ISOLATE, "filter", nft.FORWARD, marks.BEFORE - 10)
     return [chain, *(nft.add_rule(table, ISOLATE, *rule) for rule in rules)]

@@ -29,7 +29,7 @@ class PortMapping(Protocol):
 
 @dataclass(frozen=True)
 class PodIdentity:
-    """Which pod it is, in Kubernetes' terms: for plugins and logs."""
+    """The Kubernetes identity of a pod, for plugins and logs."""
 
     namespace: str
     name: str
@@ -56,9 +56,9 @@ class Subnet:
     gateway: str = ""
     """The node's address; empty for the first of ``cidr``."""
     dynamic: str = ""
-    """The part of ``cidr`` whose addresses are given out unasked; empty for all of it."""
+    """The part of ``cidr`` from which addresses are allocated automatically; empty for all of it."""
     reserved: tuple[str, ...] = ()
-    """Addresses that nobody gets."""
+    """Addresses that are never allocated."""
 
 
 @dataclass(frozen=True)
@@ -66,7 +66,7 @@ class UserNetwork:
     """How a network of the container engine differs from the pod network. Other networks reach only its host ports."""
 
     subnets: tuple[Subnet, ...]
-    """The subnet for IPv4, and maybe one for IPv6."""
+    """The subnet for IPv4, and optionally one for IPv6."""
     is_internal: bool = False
     """No packet is forwarded to or from the network."""
     has_icc: bool = True
@@ -76,7 +76,7 @@ class UserNetwork:
 
 @dataclass(frozen=True)
 class HostNetwork:
-    """The host network of a node that does not use the machine's: see ``hostnet.py``."""
+    """The host network of a node that has its own network namespace: see ``hostnet.py``."""
 
     netns: Path
     """Where its network namespace is mounted."""
@@ -91,13 +91,13 @@ class Network(Protocol):
     """Gives pods their network. Every method may be repeated after a crash, and converges."""
 
     is_blind: bool
-    """Whether it can attach a namespace before anybody knows which pod will get it."""
+    """Whether a namespace can be attached before it is known which pod will use it."""
 
     async def assign(self, pod_cidr: str) -> None:
-        """Take a range of pod addresses from the control plane, unless the settings have one. Raises NetworkError."""
+        """Accept a pod CIDR from the control plane, unless one is configured. Raises NetworkError."""
 
     async def setup(self) -> None:
-        """Make or adopt what all pods share. Raises NetworkError."""
+        """Create or adopt what all pods share. Raises NetworkError."""
 
     async def attach(
         self, sandbox_id: str, netns: Path, pod: PodIdentity, port_mappings: Iterable[PortMapping] = ()
@@ -120,10 +120,10 @@ class Network(Protocol):
         """CRI's NetworkReady condition: status, reason, message."""
 
     async def keep(self) -> None:
-        """Repair what other programs do to the network of the pods, until cancelled."""
+        """Repair other programs' changes to the pod network, until cancelled."""
 
     async def teardown(self) -> None:
-        """Remove what :meth:`setup` made. Only when no pods remain."""
+        """Remove what :meth:`setup` created. Call it only when no pods remain."""
 
     async def aclose(self) -> None:
         """Stop; pods keep their network."""

@@ -1,5 +1,4 @@
-"""The adjustments that plugins want of a container, written into CRI's messages. Pure, except that it looks at device
-files.
+"""Applies the container adjustments of plugins to CRI messages. Pure, except that it checks device files.
 
 What CRI cannot express, or this runtime does not support, is refused, not ignored.
 """
@@ -30,43 +29,45 @@ NUMBERS = (
 
 
 class Adjuster:
-    """The adjustments of one container by all plugins. A field that one plugin has changed is refused to the others."""
+    """The adjustments of one container by all plugins. Only one plugin may change each field."""
 
     def __init__(self, config: cri.ContainerConfig) -> None:
         self.config = config
         self._owners: dict[tuple[str, str], str] = {}
 
-    def apply(self, plugin: str, wanted: nri.ContainerAdjustment) -> None:
-        """Change the config as this plugin wants it. Raises PluginRefused; then the config is half-changed."""
-        if unknown := sorted({*_not_done(wanted, DONE), *_not_done(wanted.linux, DONE_LINUX)}):
+    def apply(self, plugin: str, adjustment: nri.ContainerAdjustment) -> None:
+        """Apply a plugin's adjustment to the config. Raises PluginRefused; the config is then partly changed."""
+        if unknown := sorted(
+            {*_unsupported_fields(adjustment, DONE), *_unsupported_fields(adjustment.linux, DONE_LINUX)}
+        ):
             raise PluginRefused(
-                f"NRI plugin {plugin} wants {', '.join(unknown)} of the container, which is not done here"
+                f"NRI plugin {plugin} adjusts {', '.join(unknown)} of the container, which is not supported"
             )
-        for key, value in wanted.annotations.items():
+        for key, value in adjustment.annotations.items():
             self._annotation(plugin, key, value)
-        for pair in wanted.env:
+        for pair in adjustment.env:
             self._env(plugin, pair)
-        for mount in wanted.mounts:
+        for mount in adjustment.mounts:
             self._mount(plugin, mount)
-        for device in wanted.linux.devices:
+        for device in adjustment.linux.devices:
             self._device(plugin, device)
-        if wanted.args:
-            self._own(plugin, "args", "")
-            self.config.command[:], self.config.args[:] = wanted.args, []
-        if wanted.linux.HasField("oom_score_adj"):
-            self._own(plugin, "oom_score_adj", "")
-            self.config.linux.resources.oom_score_adj = wanted.linux.oom_score_adj.value
-        for name in resource_fields(wanted.linux.resources):
-            self._own(plugin, "resources", name)
-        change_resources(plugin, self.config.linux.resources, wanted.linux.resources)
+        if adjustment.args:
+            self._claim(plugin, "args", "")
+            self.config.command[:], self.config.args[:] = adjustment.args, []
+        if adjustment.linux.HasField("oom_score_adj"):
+            self._claim(plugin, "oom_score_adj", "")
+            self.config.linux.resources.oom_score_adj = adjustment.linux.oom_score_adj.value
+        for name in resource_fields(adjustment.linux.resources):
+            self._claim(plugin, "resources", name)
+        change_resources(plugin, self.config.linux.resources, adjustment.linux.resources)
 
-    def _own(self, plugin: str, kind: str, key: str) -> None:
+    def _claim(self, plugin: str, kind: str, key: str) -> None:
         owner = self._owners.setdefault((kind, key), plugin)
         if owner != plugin:
             raise PluginRefused(f"NRI plugins {owner} and {plugin} both change {kind} {key}".rstrip())
 
     def _annotation(self, plugin: str, key: str, value: str) -> None:
-        self._own(plugin, "annotation", key.removeprefix("-"))
+        self._claim(plugin, "annotation", key.removeprefix("-"))
         if key.startswith("-"):
             self.config.annotations.pop(key[1:], None)
         else:
@@ -74,20 +75,21 @@ class Adjuster:
 
     def _env(self, plugin: str, pair: nri.KeyValue) -> None:
         key = pair.key.removeprefix("-")
-        self._own(plugin, "env", key)
+        self._claim(plugin, "env", key)
         _remove(self.config.envs, "key", key)
         if not pair.key.startswith("-"):
             self.config.envs.add(key=key, value=pair.value.encode())
 
     def _mount(self, plugin: str, mount: nri.Mount) -> None:
         target = mount.destination.removeprefix("-")
-        self._own(plugin, "mount", target)
+        self._claim(plugin, "mount", target)
         _remove(self.config.mounts, "container_path", target)
         if mount.destination.startswith("-"):
             return
         if mount.type not in ("", "bind") or set(mount.options) - MOUNT_OPTIONS:
             raise PluginRefused(
-                f"NRI plugin {plugin} wants a {mount.type} mount with {','.join(mount.options)} at {target}"
+                f"NRI plugin {plugin} requests an unsupported {mount.type} mount "
+                f"with {','.join(mount.options)} at {target}"
             )
         modes = [mode for name, mode in PROPAGATION.items() if {name, f"r{name}"} & set(mount.options)]
         self.config.mounts.add(
@@ -99,14 +101,14 @@ class Adjuster:
 
     def _device(self, plugin: str, device: nri.LinuxDevice) -> None:
         path = device.path.removeprefix("-")
-        self._own(plugin, "device", path)
+        self._claim(plugin, "device", path)
         _remove(self.config.devices, "container_path", path)
         if device.path.startswith("-"):
             return
         if not _is_device(path, device):
             raise PluginRefused(
-                f"NRI plugin {plugin} wants the device {path} ({device.type} {device.major}:{device.minor}), "
-                f"which this node does not have there"
+                f"NRI plugin {plugin} requests the device {path} ({device.type} {device.major}:{device.minor}), "
+                f"which does not exist at that path on this node"
             )
         self.config.devices.add(container_path=path, host_path=path, permissions="rwm")
 
@@ -116,34 +118,37 @@ DONE_LINUX = {"devices", "resources", "oom_score_adj"}
 DONE_RESOURCES = {"memory", "cpu", "hugepage_limits", "unified"}
 
 
-def change_resources(plugin: str, resources: cri.LinuxContainerResources, wanted: nri.LinuxResources) -> None:
-    """Write the limits that a plugin wants into CRI's ``resources``. Raises PluginRefused."""
-    unknown = {*_not_done(wanted, DONE_RESOURCES), *_not_done(wanted.memory, {"limit", "swap"})}
+def change_resources(plugin: str, resources: cri.LinuxContainerResources, requested: nri.LinuxResources) -> None:
+    """Write the limits that a plugin requests into CRI's ``resources``. Raises PluginRefused."""
+    unknown = {
+        *_unsupported_fields(requested, DONE_RESOURCES),
+        *_unsupported_fields(requested.memory, {"limit", "swap"}),
+    }
     if unknown:
-        raise PluginRefused(f"NRI plugin {plugin} wants {', '.join(sorted(unknown))} limited, which is not done here")
+        raise PluginRefused(f"NRI plugin {plugin} limits {', '.join(sorted(unknown))}, which is not supported")
     for group, field, name in NUMBERS:
-        if getattr(wanted, group).HasField(field):
-            setattr(resources, name, getattr(getattr(wanted, group), field).value)
-    resources.cpuset_cpus = wanted.cpu.cpus or resources.cpuset_cpus
-    resources.cpuset_mems = wanted.cpu.mems or resources.cpuset_mems
-    for limit in wanted.hugepage_limits:
+        if getattr(requested, group).HasField(field):
+            setattr(resources, name, getattr(getattr(requested, group), field).value)
+    resources.cpuset_cpus = requested.cpu.cpus or resources.cpuset_cpus
+    resources.cpuset_mems = requested.cpu.mems or resources.cpuset_mems
+    for limit in requested.hugepage_limits:
         _remove(resources.hugepage_limits, "page_size", limit.page_size)
         resources.hugepage_limits.add(page_size=limit.page_size, limit=limit.limit)
-    resources.unified.update(wanted.unified)
+    resources.unified.update(requested.unified)
 
 
-def resource_fields(wanted: nri.LinuxResources) -> Iterator[str]:
+def resource_fields(requested: nri.LinuxResources) -> Iterator[str]:
     """The names of the limits that are set."""
     for group, field, name in NUMBERS:
-        if getattr(wanted, group).HasField(field):
+        if getattr(requested, group).HasField(field):
             yield name
-    yield from (f"cpuset_{name}" for name in ("cpus", "mems") if getattr(wanted.cpu, name))
-    yield from (f"hugepages {limit.page_size}" for limit in wanted.hugepage_limits)
-    yield from wanted.unified
+    yield from (f"cpuset_{name}" for name in ("cpus", "mems") if getattr(requested.cpu, name))
+    yield from (f"hugepages {limit.page_size}" for limit in requested.hugepage_limits)
+    yield from requested.unified
 
 
-def _not_done(message: Any, done: set[str]) -> Iterator[str]:
-    return (field.name for field, _ in message.ListFields() if field.name not in done)
+def _unsupported_fields(message: Any, supported: set[str]) -> Iterator[str]:
+    return (field.name for field, _ in message.ListFields() if field.name not in supported)
 
 
 def _remove(items: Any, field: str, value: str) -> None:
@@ -152,11 +157,11 @@ def _remove(items: Any, field: str, value: str) -> None:
             del items[index]
 
 
-def _is_device(path: str, wanted: nri.LinuxDevice) -> bool:
+def _is_device(path: str, device: nri.LinuxDevice) -> bool:
     try:
         st = os.stat(path)  # noqa: PTH116
     except OSError:
         return False
     kind = "b" if stat.S_ISBLK(st.st_mode) else "c" if stat.S_ISCHR(st.st_mode) else ""
-    same_kind = wanted.type in (kind, {"c": "u"}.get(kind, kind))
-    return bool(kind) and same_kind and st.st_rdev == os.makedev(wanted.major, wanted.minor)
+    same_kind = device.type in (kind, {"c": "u"}.get(kind, kind))
+    return bool(kind) and same_kind and st.st_rdev == os.makedev(device.major, device.minor)

@@ -15,7 +15,7 @@ Handler = Callable[[bytes], Awaitable[bytes]]
 
 
 class Connection:
-    """``run`` serves the connection until it ends; ``call`` calls the plugin meanwhile. ``handlers`` has a key
+    """``run`` serves the connection until it closes; ``call`` calls the plugin meanwhile. ``handlers`` has a key
     ``service/method`` for each call that the plugin may make."""
 
     def __init__(
@@ -27,9 +27,9 @@ class Connection:
         self._closed = False
 
     async def call(self, service: str, method: str, payload: bytes, timeout_s: float) -> bytes:
-        """Call the plugin; the payload of its answer. Raises CallFailed, PluginGone, TimeoutError."""
+        """Call the plugin, and return the payload of its response. Raises CallFailed, PluginGone, TimeoutError."""
         if self._closed:
-            raise PluginGone("it closed its connection")
+            raise PluginGone("the plugin closed its connection")
         self._stream += 2
         stream = self._stream
         request = ttrpc.Request(service=service, method=method, payload=payload, timeout_nano=int(timeout_s * 1e9))
@@ -48,14 +48,14 @@ class Connection:
 
     async def run(self) -> None:
         """Serve until the plugin closes the connection. Raises FrameError, DecodeError, OSError; every waiting call
-        ends with PluginGone."""
+        fails with PluginGone."""
         decoder, limit = Decoder(), asyncio.Semaphore(CALLS_MAX)
         try:
             async with asyncio.TaskGroup() as tasks:
                 while data := await self._reader.read(READ_BYTES):
                     for message in decoder.feed(data):
                         if message.connection == PLUGIN and message.kind == RESPONSE:
-                            self._answered(message)
+                            self._on_response(message)
                         elif message.connection == RUNTIME and message.kind == REQUEST:
                             await limit.acquire()
                             task = tasks.create_task(self._serve(message))
@@ -69,9 +69,9 @@ class Connection:
         self._writer.close()
         for waiting in self._waiting.values():
             if not waiting.done():
-                waiting.set_exception(PluginGone("it closed its connection"))
+                waiting.set_exception(PluginGone("the plugin closed its connection"))
 
-    def _answered(self, message: Message) -> None:
+    def _on_response(self, message: Message) -> None:
         waiting = self._waiting.get(message.stream)
         if waiting is not None and not waiting.done():
             waiting.set_result(ttrpc.Response.FromString(message.payload))
@@ -82,7 +82,7 @@ class Connection:
         response = ttrpc.Response()
         try:
             if name not in self._handlers:
-                raise CallFailed(UNIMPLEMENTED, f"{name} is not offered")
+                raise CallFailed(UNIMPLEMENTED, f"{name} is not implemented")
             response.payload = await self._handlers[name](request.payload)
         except CallFailed as err:
             response.status.code, response.status.message = err.code, str(err)
@@ -94,6 +94,6 @@ class Connection:
     async def _send(self, message: Message) -> None:
         # The connection may be lost before ``run`` notices, and then uvloop refuses to write.
         if self._writer.is_closing():
-            raise ConnectionResetError("it closed its connection")
+            raise ConnectionResetError("the plugin closed its connection")
         self._writer.write(encode(message))
         await self._writer.drain()

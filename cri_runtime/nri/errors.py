@@ -2,7 +2,7 @@
 
 
 class CallFailed(Exception):
-    """A plugin answered a call with an error; ``code`` is gRPC's."""
+    """A plugin returned an error; ``code`` is a gRPC status code."""
 
     def __init__(self, code: int, text: str) -> None:
         super().__init__(text)
@@ -10,4 +10,4 @@ class CallFailed(Exception):
 
 
 class PluginGone(Exception):
-    """A plugin closed its connection, broke the protocol, or did not answer in time."""
+    """A plugin closed its connection, violated the protocol, or did not respond in time."""

@@ -34,7 +34,7 @@ class Message:
 def encode(message: Message) -> bytes:
     """The bytes to send. Raises FrameError when the message is too long."""
     if len(message.payload) > MESSAGE_MAX:
-        raise FrameError(f"a message of {len(message.payload)} bytes, of at most {MESSAGE_MAX}")
+        raise FrameError(f"a message of {len(message.payload)} bytes exceeds the limit of {MESSAGE_MAX}")
     inner = INNER.pack(len(message.payload), message.stream, message.kind, 0) + message.payload
     return OUTER.pack(message.connection, len(inner)) + inner
 
@@ -52,7 +52,7 @@ class Decoder:
         while len(self._outer) >= OUTER.size:
             connection, length = OUTER.unpack_from(self._outer)
             if length > MESSAGE_MAX + INNER.size:
-                raise FrameError(f"a frame of {length} bytes")
+                raise FrameError(f"a frame of {length} bytes is too long")
             if len(self._outer) < OUTER.size + length:
                 return
             payload, self._outer = self._outer[OUTER.size : OUTER.size + length], self._outer[OUTER.size + length :]
@@ -65,7 +65,7 @@ class Decoder:
             buffer = self._inner[connection]
             length, stream, kind, _ = INNER.unpack_from(buffer)
             if length > MESSAGE_MAX:
-                raise FrameError(f"a message of {length} bytes")
+                raise FrameError(f"a message of {length} bytes is too long")
             if len(buffer) < INNER.size + length:
                 return
             self._inner[connection] = buffer[INNER.size + length :]

@@ -1,4 +1,4 @@
-"""Records of pods and containers as NRI's messages. Pure."""
+"""Converts pod and container records to NRI messages. Pure."""
 
 import os
 import stat
@@ -51,7 +51,7 @@ def container_of(record: ContainerRecord) -> nri.Container:
 
 
 def new_container(container_id: str, sandbox_id: str, config: cri.ContainerConfig) -> nri.Container:
-    """A container that is being made, from its request."""
+    """A container that is being created, from its request."""
     resources = config.linux.resources
     linux = nri.LinuxContainer(resources=resources_of(resources), devices=filter(None, map(_device, config.devices)))
     if resources.oom_score_adj:
@@ -70,23 +70,23 @@ def new_container(container_id: str, sandbox_id: str, config: cri.ContainerConfi
     )
 
 
-def resources_of(given: cri.LinuxContainerResources) -> nri.LinuxResources:
-    """Limits of CRI, in which 0 means: none."""
+def resources_of(limits: cri.LinuxContainerResources) -> nri.LinuxResources:
+    """Convert CRI limits, in which 0 means unset."""
 
     def some(value: int) -> nri.OptionalInt | None:
         return nri.OptionalInt(value=value) if value else None
 
     return nri.LinuxResources(
-        memory=nri.LinuxMemory(limit=some(given.memory_limit_in_bytes), swap=some(given.memory_swap_limit_in_bytes)),
+        memory=nri.LinuxMemory(limit=some(limits.memory_limit_in_bytes), swap=some(limits.memory_swap_limit_in_bytes)),
         cpu=nri.LinuxCPU(
-            shares=some(given.cpu_shares),
-            quota=some(given.cpu_quota),
-            period=some(given.cpu_period),
-            cpus=given.cpuset_cpus,
-            mems=given.cpuset_mems,
+            shares=some(limits.cpu_shares),
+            quota=some(limits.cpu_quota),
+            period=some(limits.cpu_period),
+            cpus=limits.cpuset_cpus,
+            mems=limits.cpuset_mems,
         ),
-        hugepage_limits=[nri.HugepageLimit(page_size=h.page_size, limit=h.limit) for h in given.hugepage_limits],
-        unified=given.unified,
+        hugepage_limits=[nri.HugepageLimit(page_size=h.page_size, limit=h.limit) for h in limits.hugepage_limits],
+        unified=limits.unified,
     )
 
 

@@ -41,33 +41,33 @@ class Plugin:
     events: int = 0
 
     def wants(self, event: nri.Event) -> bool:
-        """Whether it subscribed to the event."""
+        """Whether the plugin subscribed to the event."""
         return bool(self.events & 1 << (event - 1))
 
     async def ask(self, event: nri.Event, request: nri.LifecycleRequest) -> bytes:
-        """Call the plugin for an event; its answer. Raises PluginRefused, PluginGone."""
+        """Send an event to the plugin, and return its response. Raises PluginRefused, PluginGone."""
         try:
             return await self._call(METHODS[event], request)
         except CallFailed as err:
             if err.code != UNIMPLEMENTED:
-                raise PluginRefused(f"NRI plugin {self.name} refuses {METHODS[event]}: {err}") from err
+                raise PluginRefused(f"NRI plugin {self.name} rejected {METHODS[event]}: {err}") from err
         change = nri.StateChangeEvent(
             event=event, pod=request.pod, container=request.container
         )  # older plugins know only StateChange
         try:
             return await self._call("StateChange", change)
         except CallFailed as err:
-            raise PluginRefused(f"NRI plugin {self.name} refuses {METHODS[event]}: {err}") from err
+            raise PluginRefused(f"NRI plugin {self.name} rejected {METHODS[event]}: {err}") from err
 
     async def configure(self, request: nri.ConfigureRequest) -> None:
-        """Configure the plugin, and learn which events it wants. Raises CallFailed, PluginGone."""
+        """Configure the plugin, and record which events it subscribes to. Raises CallFailed, PluginGone."""
         self.events = nri.ConfigureResponse.FromString(await self._call("Configure", request)).events
 
     async def synchronize(
         self, pods: list[nri.PodSandbox], containers: list[nri.Container]
     ) -> list[nri.ContainerUpdate]:
-        """Tell the plugin which pods and containers exist; returns the changes that it wants. Raises CallFailed,
-        PluginGone."""
+        """Send the existing pods and containers to the plugin, and return the updates that it requests. Raises
+        CallFailed, PluginGone."""
         pages = range(0, max(len(pods), len(containers), 1), PAGE)
         updates: list[nri.ContainerUpdate] = []
         for start in pages:
@@ -81,4 +81,4 @@ class Plugin:
         try:
             return await self.connection.call(SERVICE, method, request.SerializeToString(), self.timeout_s)
         except TimeoutError as err:
-            raise PluginGone(f"it did not answer {method} within {self.timeout_s:g} s") from err
+            raise PluginGone(f"the plugin did not respond to {method} within {self.timeout_s:g} s") from err

@@ -35,21 +35,21 @@ Update = Callable[[str, cri.LinuxContainerResources], Awaitable[None]]
 
 
 class Plugins(Hooks):
-    """Calls plugins in the order of their indices. One that does not answer is dropped, and the pods continue.
+    """Calls plugins in the order of their indices. One that does not respond is dropped, and the pods continue.
 
     ``update`` changes a container's limits without asking plugins.
     """
 
-    def __init__(self, world: World, update: Update) -> None:
-        self._world, self._update = world, update
+    def __init__(self, runtime: World, update: Update) -> None:
+        self._runtime, self._update = runtime, update
         self._plugins: list[Plugin] = []
         self._connected = 0
         self._gate = Gate()
-        self._telling: dict[str, asyncio.Task[None]] = {}
+        self._notifications: dict[str, asyncio.Task[None]] = {}
 
     @asynccontextmanager
     async def serving(self, path: Path) -> AsyncIterator[None]:
-        """Accept plugins at the socket ``path``, for root alone, within the block. Raises OSError."""
+        """Accept plugins at the root-only socket ``path`` during the block. Raises OSError."""
         path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
         path.unlink(missing_ok=True)
         before = os.umask(0o177)
@@ -65,21 +65,21 @@ class Plugins(Hooks):
             for plugin in self._plugins:
                 plugin.connection.close()
 
-    # --- a plugin's life
+    # --- plugin lifecycle
 
     def _accept(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         if self._connected >= PLUGINS_MAX:
             log.warning("too many NRI plugins: connection refused", extra={"most": PLUGINS_MAX})
             writer.close()
             return
-        self._world.spawn(self._attend(reader, writer))
+        self._runtime.spawn(self._serve_connection(reader, writer))
 
-    async def _attend(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        """Serve one connection until it ends."""
+    async def _serve_connection(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        """Serve one connection until it closes."""
         registered: asyncio.Future[nri.RegisterPluginRequest] = asyncio.get_running_loop().create_future()
 
         async def register(payload: bytes) -> bytes:
-            request = _decoded(nri.RegisterPluginRequest, payload)
+            request = _decode_request(nri.RegisterPluginRequest, payload)
             if registered.done() or not request.plugin_name or not _is_index(request.plugin_idx):
                 raise CallFailed(INVALID_ARGUMENT, "register once, with a name and an index of two digits")
             registered.set_result(request)
@@ -117,27 +117,27 @@ class Plugins(Hooks):
             )
         )
         async with self._gate.looking():
-            pods = [pod_of(sandbox.record) for sandbox in self._world.sandboxes.values()]
-            containers = [container_of(container.record) for container in self._world.containers.values()]
+            pods = [pod_of(sandbox.record) for sandbox in self._runtime.sandboxes.values()]
+            containers = [container_of(container.record) for container in self._runtime.containers.values()]
             updates = await plugin.synchronize(pods, containers)
-            self._plugins = sorted([*self._plugins, plugin], key=lambda each: (each.index, each.name))
+            self._plugins = sorted([*self._plugins, plugin], key=lambda other: (other.index, other.name))
         log.info("NRI plugin registered", extra={"plugin": plugin.name, "index": plugin.index})
         await self._apply(plugin.name, updates)
 
     def _drop(self, plugin: Plugin) -> None:
         plugin.connection.close()
-        self._plugins = [each for each in self._plugins if each is not plugin]
+        self._plugins = [other for other in self._plugins if other is not plugin]
 
-    # --- what plugins want
+    # --- requests from plugins
 
     async def _update_containers(self, payload: bytes) -> bytes:
-        request = _decoded(nri.UpdateContainersRequest, payload)
+        request = _decode_request(nri.UpdateContainersRequest, payload)
         if request.evict:
-            raise CallFailed(INVALID_ARGUMENT, "containers are not evicted here")
+            raise CallFailed(INVALID_ARGUMENT, "evicting containers is not supported")
         return nri.UpdateContainersResponse(failed=await self._apply("", request.update)).SerializeToString()
 
     async def _apply(self, plugin: str, updates: Iterable[nri.ContainerUpdate]) -> list[nri.ContainerUpdate]:
-        """Change containers' limits; returns what failed, which is logged."""
+        """Update the limits of containers; logs and returns the updates that failed."""
         failed = []
         for update in updates:
             change = cri.LinuxContainerResources()
@@ -149,8 +149,8 @@ class Plugins(Hooks):
                 failed.append(update)
         return failed
 
-    async def _ask(self, plugin: Plugin, event: nri.Event, request: nri.LifecycleRequest) -> bytes:
-        """The plugin's answer; empty when the plugin is gone. Raises PluginRefused."""
+    async def _send_event(self, plugin: Plugin, event: nri.Event, request: nri.LifecycleRequest) -> bytes:
+        """The plugin's response; empty if the plugin is gone. Raises PluginRefused."""
         try:
             return await plugin.ask(event, request)
         except PluginGone as err:
@@ -158,56 +158,55 @@ class Plugins(Hooks):
             self._drop(plugin)
             return b""
 
-    async def _tell(
+    async def _notify(
         self, event: nri.Event, request: nri.LifecycleRequest, plugins: "list[Plugin] | None" = None
     ) -> None:
-        """Tell all plugins that want the event, one after the other. It has happened already, so a refusal is only
-        logged."""
-        for plugin in self._wanting(event, plugins):
+        """Notify all subscribed plugins, in order. The event has already happened, so a rejection is only logged."""
+        for plugin in self._subscribers(event, plugins):
             try:
-                await self._ask(plugin, event, request)
+                await self._send_event(plugin, event, request)
             except PluginRefused as err:
-                log.warning("an NRI plugin objects to a past event", extra={"plugin": plugin.name, "cause": str(err)})
+                log.warning("an NRI plugin rejected a past event", extra={"plugin": plugin.name, "cause": str(err)})
 
-    def _wanting(self, event: nri.Event, plugins: "list[Plugin] | None" = None) -> list[Plugin]:
+    def _subscribers(self, event: nri.Event, plugins: "list[Plugin] | None" = None) -> list[Plugin]:
         return [plugin for plugin in (self._plugins if plugins is None else plugins) if plugin.wants(event)]
 
-    def _about(self, record: ContainerRecord) -> nri.LifecycleRequest:
-        sandbox = self._world.sandboxes.get(record.sandbox_id)
+    def _request_for(self, record: ContainerRecord) -> nri.LifecycleRequest:
+        sandbox = self._runtime.sandboxes.get(record.sandbox_id)
         pod = pod_of(sandbox.record) if sandbox else nri.PodSandbox(id=record.sandbox_id)
         return nri.LifecycleRequest(pod=pod, container=container_of(record))
 
     # --- pods
 
     async def run_pod(self, record: SandboxRecord) -> None:
-        """See Hooks. When one refuses, those that agreed are told that the pod is gone."""
+        """See Hooks. If a plugin rejects the pod, those that accepted it are notified that it is gone."""
         async with self._gate.making():
             request = nri.LifecycleRequest(pod=pod_of(record))
             agreed: list[Plugin] = []
-            for plugin in self._wanting(nri.RUN_POD_SANDBOX):
+            for plugin in self._subscribers(nri.RUN_POD_SANDBOX):
                 try:
-                    await self._ask(plugin, nri.RUN_POD_SANDBOX, request)
+                    await self._send_event(plugin, nri.RUN_POD_SANDBOX, request)
                 except BaseException:
                     for event in (nri.STOP_POD_SANDBOX, nri.REMOVE_POD_SANDBOX):
-                        await self._tell(event, request, agreed)
+                        await self._notify(event, request, agreed)
                     raise
                 agreed.append(plugin)
 
     async def stop_pod(self, record: SandboxRecord) -> None:
         """See Hooks."""
-        await self._settled(record.id)
-        await self._tell(nri.STOP_POD_SANDBOX, nri.LifecycleRequest(pod=pod_of(record)))
+        await self._wait_for_notifications(record.id)
+        await self._notify(nri.STOP_POD_SANDBOX, nri.LifecycleRequest(pod=pod_of(record)))
 
     async def remove_pod(self, record: SandboxRecord) -> None:
         """See Hooks."""
-        await self._settled(record.id)
-        await self._tell(nri.REMOVE_POD_SANDBOX, nri.LifecycleRequest(pod=pod_of(record)))
+        await self._wait_for_notifications(record.id)
+        await self._notify(nri.REMOVE_POD_SANDBOX, nri.LifecycleRequest(pod=pod_of(record)))
 
     # --- containers
 
     @asynccontextmanager
     async def creating(self, pod: SandboxRecord, container_id: str, config: cri.ContainerConfig) -> AsyncIterator[None]:
-        """See Hooks. When the creation fails, those that agreed are told that the container is gone."""
+        """See Hooks. If the creation fails, the plugins that accepted it are notified that the container is gone."""
         agreed: list[Plugin] = []
         async with self._gate.making():
             request = nri.LifecycleRequest(pod=pod_of(pod), container=new_container(container_id, pod.id, config))
@@ -216,92 +215,91 @@ class Plugins(Hooks):
                 yield
             except BaseException:
                 for event in (nri.STOP_CONTAINER, nri.REMOVE_CONTAINER):
-                    await self._tell(event, request, agreed)
+                    await self._notify(event, request, agreed)
                 raise
 
     async def _adjust(self, request: nri.LifecycleRequest, config: cri.ContainerConfig, agreed: list[Plugin]) -> None:
         adjuster = Adjuster(config)
-        for plugin in self._wanting(nri.CREATE_CONTAINER):
-            answer = _answer(
-                nri.CreateContainerResponse, await self._ask(plugin, nri.CREATE_CONTAINER, request), plugin
+        for plugin in self._subscribers(nri.CREATE_CONTAINER):
+            response = _answer(
+                nri.CreateContainerResponse, await self._send_event(plugin, nri.CREATE_CONTAINER, request), plugin
             )
             agreed.append(plugin)
-            if answer.evict:
-                raise PluginRefused(f"NRI plugin {plugin.name} wants containers evicted, which is not done here")
-            adjuster.apply(plugin.name, answer.adjust)
-            failed = [update for update in await self._apply(plugin.name, answer.update) if not update.ignore_failure]
+            if response.evict:
+                raise PluginRefused(f"NRI plugin {plugin.name} requests evictions, which are not supported")
+            adjuster.apply(plugin.name, response.adjust)
+            failed = [update for update in await self._apply(plugin.name, response.update) if not update.ignore_failure]
             if failed:
-                raise PluginRefused(f"NRI plugin {plugin.name} wants other containers changed, which failed")
+                raise PluginRefused(f"NRI plugin {plugin.name} requested updates of other containers, which failed")
             request.container.CopyFrom(new_container(request.container.id, request.pod.id, config))
 
     def created(self, record: ContainerRecord) -> None:
         """See Hooks."""
-        self._later(nri.POST_CREATE_CONTAINER, record)
+        self._notify_later(nri.POST_CREATE_CONTAINER, record)
 
     async def start_container(self, record: ContainerRecord) -> None:
         """See Hooks."""
-        request = self._about(record)
-        for plugin in self._wanting(nri.START_CONTAINER):
-            await self._ask(plugin, nri.START_CONTAINER, request)
+        request = self._request_for(record)
+        for plugin in self._subscribers(nri.START_CONTAINER):
+            await self._send_event(plugin, nri.START_CONTAINER, request)
 
     def started(self, record: ContainerRecord) -> None:
         """See Hooks."""
-        self._later(nri.POST_START_CONTAINER, record)
+        self._notify_later(nri.POST_START_CONTAINER, record)
 
     async def update_container(self, record: ContainerRecord, change: cri.LinuxContainerResources) -> None:
-        """See Hooks. Changes that plugins want of other containers are made afterwards."""
+        """See Hooks. Updates that plugins request for other containers are applied afterwards."""
         others: list[nri.ContainerUpdate] = []
-        for plugin in self._wanting(nri.UPDATE_CONTAINER):
-            request = self._about(record)
+        for plugin in self._subscribers(nri.UPDATE_CONTAINER):
+            request = self._request_for(record)
             request.linux_resources.CopyFrom(resources_of(change))
-            answer = _answer(
-                nri.UpdateContainerResponse, await self._ask(plugin, nri.UPDATE_CONTAINER, request), plugin
+            response = _answer(
+                nri.UpdateContainerResponse, await self._send_event(plugin, nri.UPDATE_CONTAINER, request), plugin
             )
-            for update in answer.update:
+            for update in response.update:
                 if update.container_id == record.id:
                     change_resources(plugin.name, change, update.linux.resources)
                 else:
                     others.append(update)
-        self._world.spawn(self._apply_later(others))
+        self._runtime.spawn(self._apply_later(others))
 
     def updated(self, record: ContainerRecord) -> None:
         """See Hooks."""
-        self._later(nri.POST_UPDATE_CONTAINER, record)
+        self._notify_later(nri.POST_UPDATE_CONTAINER, record)
 
     def stopped(self, record: ContainerRecord) -> None:
         """See Hooks."""
         if self._plugins:
-            self._in_order(record, self._stopped(self._about(record)))
+            self._in_order(record, self._notify_stopped(self._request_for(record)))
 
-    async def _stopped(self, request: nri.LifecycleRequest) -> None:
-        for plugin in self._wanting(nri.STOP_CONTAINER):
+    async def _notify_stopped(self, request: nri.LifecycleRequest) -> None:
+        for plugin in self._subscribers(nri.STOP_CONTAINER):
             try:
-                payload = await self._ask(plugin, nri.STOP_CONTAINER, request)
+                payload = await self._send_event(plugin, nri.STOP_CONTAINER, request)
                 await self._apply(plugin.name, _answer(nri.UpdateContainerResponse, payload, plugin).update)
             except PluginRefused as err:
-                log.warning("an NRI plugin objects to a past event", extra={"plugin": plugin.name, "cause": str(err)})
+                log.warning("an NRI plugin rejected a past event", extra={"plugin": plugin.name, "cause": str(err)})
 
     def removed(self, record: ContainerRecord) -> None:
         """See Hooks."""
         if self._plugins:
-            self._in_order(record, self._tell(nri.REMOVE_CONTAINER, self._about(record)))
+            self._in_order(record, self._notify(nri.REMOVE_CONTAINER, self._request_for(record)))
 
     def _in_order(self, record: ContainerRecord, work: Coroutine[Any, Any, None]) -> None:
-        """Do ``work`` after all earlier work for the same pod, so that plugins hear in order what happens to its
-        containers."""
+        """Run ``work`` after all earlier work for the same pod, so that plugins get its container events in order."""
         pod = record.sandbox_id
-        if task := self._world.spawn(_after(self._telling.get(pod), work)):
-            self._telling[pod] = task
-            task.add_done_callback(lambda _: self._telling.get(pod) is task and self._telling.pop(pod))
+        if task := self._runtime.spawn(_after(self._notifications.get(pod), work)):
+            self._notifications[pod] = task
+            task.add_done_callback(lambda _: self._notifications.get(pod) is task and self._notifications.pop(pod))
 
-    async def _settled(self, pod: str) -> None:
-        """Wait until plugins have heard all that happened to the pod's containers."""
-        if task := self._telling.get(pod):
+    async def _wait_for_notifications(self, pod: str) -> None:
+        """Wait until plugins have received all events of the pod's containers."""
+        if task := self._notifications.get(pod):
             await asyncio.wait([task])
 
-    def _later(self, event: nri.Event, record: ContainerRecord) -> None:
-        if self._wanting(event):
-            self._world.spawn(self._tell(event, self._about(record)))
+    def _notify_later(self, event: nri.Event, record: ContainerRecord) -> None:
+        if self._subscribers(event):
+            self._runtime.spawn(self._notify(event, self._request_for(record)))
 
     async def _apply_later(self, updates: list[nri.ContainerUpdate]) -> None:
         await self._apply("", updates)
@@ -317,15 +315,15 @@ def _is_index(text: str) -> bool:
     return len(text) == 2 and text.isascii() and text.isdigit()
 
 
-def _decoded(kind: type[Any], payload: bytes) -> Any:
+def _decode_request(kind: type[Any], payload: bytes) -> Any:
     try:
         return kind.FromString(payload)
     except DecodeError as err:
-        raise CallFailed(INVALID_ARGUMENT, f"this is no {kind.__name__}: {err}") from err
+        raise CallFailed(INVALID_ARGUMENT, f"not a valid {kind.__name__}: {err}") from err
 
 
 def _answer(kind: type[Any], payload: bytes, plugin: Plugin) -> Any:
     try:
         return kind.FromString(payload)
     except DecodeError as err:
-        raise PluginRefused(f"NRI plugin {plugin.name} answers with what is no {kind.__name__}: {err}") from err
+        raise PluginRefused(f"NRI plugin {plugin.name} returned an invalid {kind.__name__}: {err}") from err

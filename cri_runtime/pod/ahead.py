@@ -3,7 +3,7 @@
 The slow parts of a sandbox are the same for all pods of a kind: the supervisor, namespaces with their mounts, a network
 device and an address. So once all requested pods run, the pool creates as many sandboxes as were requested at once, and
 the next pods take them, which saves a third of a pod's start. They have no records: after a crash, recovery removes
-them like any half-made sandbox.
+them like any incomplete sandbox.
 """
 
 import asyncio
@@ -37,71 +37,71 @@ class Ahead:
     ) -> None:
         self._make, self._unmake = make, unmake
         self._kind: cri.PodSandboxConfig | None = None
-        self._waiting: deque[Making] = deque()  # Invariant: all but the last are ready
-        self._wanted = 1
-        self._came = 0  # pods requested since all were running
+        self._pool: deque[Making] = deque()  # Invariant: all but the last are ready
+        self._target_size = 1
+        self._requests = 0  # pods requested since all were running
         self._surplus: asyncio.TimerHandle | None = None
-        self._unwanted: set[asyncio.Task[None]] = set()
+        self._removals: set[asyncio.Task[None]] = set()
 
     async def take(self, config: cri.PodSandboxConfig) -> Sandbox | None:
         """Take a sandbox for this pod from the pool, if there is one; then it belongs to the caller. If the pool has
         sandboxes of another kind, remove them, since they hold addresses."""
-        self._came += 1
+        self._requests += 1
         if kind_of(config) != self._kind:
-            self._keep(0)
-        if not self._waiting:
+            self._shrink(0)
+        if not self._pool:
             return None
-        making = self._waiting.popleft()
+        creation = self._pool.popleft()
         try:
-            await asyncio.wait([making])  # if still in progress: sooner ready than a new one
+            await asyncio.wait([creation])  # if still in progress, it is ready sooner than a new one
         except asyncio.CancelledError:
-            self._discard(making)
+            self._discard(creation)
             raise
-        sandbox = making.result()
+        sandbox = creation.result()
         if _is_dead(sandbox):
-            self._discard(making)
+            self._discard(creation)
             return None
         return sandbox
 
     def prepare(self, config: cri.PodSandboxConfig) -> None:
         """Fill the pool for more pods like this one. Called when all requested pods run."""
-        if self._came >= self._wanted:
-            self._wanted = min(self._came, MOST)
-            self._end_surplus_later()
-        self._came = 0
-        if not self._waiting:
+        if self._requests >= self._target_size:
+            self._target_size = min(self._requests, MOST)
+            self._shrink_later()
+        self._requests = 0
+        if not self._pool:
             self._kind = kind_of(config)
-        self._make_next()
+        self._create_next()
 
     def discard_dead(self) -> None:
         """Remove sandboxes from the pool whose supervisor has died."""
-        for making in [each for each in self._waiting if each.done() and _is_dead(each.result())]:
-            self._waiting.remove(making)
-            self._discard(making)
+        for creation in [task for task in self._pool if task.done() and _is_dead(task.result())]:
+            self._pool.remove(creation)
+            self._discard(creation)
 
-    def _make_next(self) -> None:
+    def _create_next(self) -> None:
         """Create the next sandbox: one at a time, and none while pods are being created, which need the CPU."""
-        busy = self._came or (self._waiting and not self._waiting[-1].done())
-        if self._kind is None or busy or len(self._waiting) >= self._wanted:
+        busy = self._requests or (self._pool and not self._pool[-1].done())
+        if self._kind is None or busy or len(self._pool) >= self._target_size:
             return
-        making = asyncio.create_task(self._attempt(self._kind))
-        self._waiting.append(making)
-        making.add_done_callback(self._on_done)
+        creation = asyncio.create_task(self._attempt(self._kind))
+        self._pool.append(creation)
+        creation.add_done_callback(self._on_done)
 
-    def _on_done(self, making: Making) -> None:
-        if not making.cancelled() and making.result() is not None:
-            self._make_next()
+    def _on_done(self, creation: Making) -> None:
+        if not creation.cancelled() and creation.result() is not None:
+            self._create_next()
 
-    def _end_surplus_later(self) -> None:
+    def _shrink_later(self) -> None:
         if self._surplus:
             self._surplus.cancel()
-        self._surplus = asyncio.get_running_loop().call_later(SURPLUS_S, self._keep, 1)
+        self._surplus = asyncio.get_running_loop().call_later(SURPLUS_S, self._shrink, 1)
 
-    def _keep(self, count: int) -> None:
+    def _shrink(self, count: int) -> None:
         """Shrink the pool to ``count`` sandboxes."""
-        self._wanted = min(self._wanted, count)
-        while len(self._waiting) > count:
-            self._discard(self._waiting.pop())
+        self._target_size = min(self._target_size, count)
+        while len(self._pool) > count:
+            self._discard(self._pool.pop())
 
     async def _attempt(self, kind: cri.PodSandboxConfig) -> Sandbox | None:
         try:
@@ -110,13 +110,13 @@ class Ahead:
             log.info("cannot pre-create a sandbox", extra={"cause": str(err)})
             return None
 
-    def _discard(self, making: Making) -> None:
-        task = asyncio.create_task(self._end(making))
-        self._unwanted.add(task)
-        task.add_done_callback(self._unwanted.discard)
+    def _discard(self, creation: Making) -> None:
+        task = asyncio.create_task(self._remove(creation))
+        self._removals.add(task)
+        task.add_done_callback(self._removals.discard)
 
-    async def _end(self, making: Making) -> None:
-        sandbox = await making
+    async def _remove(self, creation: Making) -> None:
+        sandbox = await creation
         if sandbox is None:
             return
         try:
@@ -130,8 +130,8 @@ class Ahead:
         """Remove all sandboxes of the pool."""
         if self._surplus:
             self._surplus.cancel()
-        self._keep(0)
-        await asyncio.gather(*self._unwanted)
+        self._shrink(0)
+        await asyncio.gather(*self._removals)
 
 
 def _is_dead(sandbox: Sandbox | None) -> bool:

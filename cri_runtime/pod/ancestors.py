@@ -27,51 +27,51 @@ class Ancestors:
     def __init__(self, state: Path, cgroups: Cgroups) -> None:
         self._path = state / "cgroups.json"
         self._cgroups = cgroups
-        self._ours: set[str] = set()  # Invariant: a subset of the file
-        self._later: asyncio.TimerHandle | None = None
+        self._owned: set[str] = set()  # Invariant: a subset of the file
+        self._sweep_timer: asyncio.TimerHandle | None = None
 
     def load(self) -> None:
         """Read the file. A damaged one counts as empty."""
         try:
-            self._ours = set(json.loads(self._path.read_bytes()))
+            self._owned = set(json.loads(self._path.read_bytes()))
         except (OSError, ValueError):
-            self._ours = set()
+            self._owned = set()
 
     def create(self, path: str, limits: Limits) -> Join:
         """Create a container's cgroup and its missing parents; see :meth:`Cgroups.create`. Raises CgroupError,
         OSError."""
-        missing = set(self._cgroups.missing_ancestors(path)) - self._ours
+        missing = set(self._cgroups.missing_ancestors(path)) - self._owned
         if missing:
-            self._save(self._ours | missing)
+            self._save(self._owned | missing)
         return self._cgroups.create(path, limits)
 
     def sweep_later(self) -> None:
         """Call :meth:`sweep` LINGER_S after the last call of this method. If the daemon is killed before, its next
         start sweeps."""
-        if self._later:
-            self._later.cancel()
-        self._later = asyncio.get_running_loop().call_later(LINGER_S, self.sweep)
+        if self._sweep_timer:
+            self._sweep_timer.cancel()
+        self._sweep_timer = asyncio.get_running_loop().call_later(LINGER_S, self.sweep)
 
     def close(self) -> None:
         """Run a delayed sweep now. Raises OSError."""
-        if self._later:
-            self._later.cancel()
+        if self._sweep_timer:
+            self._sweep_timer.cancel()
             self.sweep()
 
     def sweep(self) -> None:
         """Remove the empty parents that the runtime created. Raises OSError."""
-        self._later = None
-        left = {path for path in sorted(self._ours, key=len, reverse=True) if not self._remove(path)}
-        if left != self._ours:
-            self._save(left)
+        self._sweep_timer = None
+        remaining = {path for path in sorted(self._owned, key=len, reverse=True) if not self._remove(path)}
+        if remaining != self._owned:
+            self._save(remaining)
 
     def discard_strays(self, live: Collection[str]) -> None:
-        """Remove containers' cgroups below our parents that are not in ``live``. They exist if the kernel kept one
+        """Remove container cgroups below the owned parents that are not in ``live``. They exist if the kernel kept one
         while its last process exited.
 
         Call it only while no container is being created. Raises OSError.
         """
-        for parent in self._ours:
+        for parent in self._owned:
             for name in self._cgroups.children(parent):
                 if _CONTAINER.fullmatch(name) and f"{parent}/{name}" not in live:
                     self._cgroups.remove(f"{parent}/{name}")
@@ -79,6 +79,6 @@ class Ancestors:
     def _remove(self, path: str) -> bool:
         return not self._cgroups.children(path) and self._cgroups.remove(path)
 
-    def _save(self, ours: set[str]) -> None:
-        replace_file(self._path, json.dumps(sorted(ours)), durable=False)
-        self._ours = ours
+    def _save(self, owned: set[str]) -> None:
+        replace_file(self._path, json.dumps(sorted(owned)), durable=False)
+        self._owned = owned

@@ -60,7 +60,7 @@ profile {DEFAULT} flags=(attach_disconnected,mediate_deleted) {{
   deny /sys/kernel/{{security,debug}}/** rwklx,
 }}
 """
-"""At least as strict as containerd's. In addition it forbids unmounting, which could remove masks, closes debugfs, and
+"""At least as strict as containerd's. In addition it forbids unmounting, which could remove masks, denies debugfs, and
 allows writes in ``/proc/sys/kernel`` only to ``shm*``."""
 
 
@@ -88,8 +88,8 @@ class AppArmor:
             return "" if security.privileged else await self.default()
         if not self._enabled:
             raise InvalidConfig(field, f'this node has no AppArmor to enforce "{name}"')
-        known = apparmor.loaded()
-        if not name or (known is not None and name not in known):
+        profiles = apparmor.loaded()
+        if not name or (profiles is not None and name not in profiles):
             raise InvalidConfig(field, f'the AppArmor profile "{name}" is not loaded on this node: use apparmor_parser')
         return name
 
@@ -107,10 +107,10 @@ class AppArmor:
                 return DEFAULT
             log.warning("containers run without the default AppArmor profile", extra={"cause": "no apparmor_parser"})
             return ""
-        done = await programs.run([self._parser, "--replace", "--skip-cache"], PROFILE.encode())
-        if done.returncode == 0:
+        result = await programs.run([self._parser, "--replace", "--skip-cache"], PROFILE.encode())
+        if result.returncode == 0:
             return DEFAULT
-        cause = done.stderr.decode(errors="replace").strip()[-500:]
+        cause = result.stderr.decode(errors="replace").strip()[-500:]
         log.warning("containers run without the default AppArmor profile", extra={"cause": cause})
         return ""
 
@@ -118,8 +118,8 @@ class AppArmor:
 def _wanted(security: cri.LinuxContainerSecurityContext) -> tuple[str, int, str]:
     """(field, profile type, name) of the requested profile. Raises InvalidConfig."""
     if security.HasField("apparmor"):
-        given = security.apparmor
-        return f"{FIELD}.apparmor", given.profile_type, given.localhost_ref.removeprefix("localhost/")
+        profile = security.apparmor
+        return f"{FIELD}.apparmor", profile.profile_type, profile.localhost_ref.removeprefix("localhost/")
     field, text = f"{FIELD}.apparmor_profile", security.apparmor_profile
     if text in ("", "runtime/default"):
         return field, cri.SecurityProfile.RuntimeDefault, ""
@@ -127,4 +127,4 @@ def _wanted(security: cri.LinuxContainerSecurityContext) -> tuple[str, int, str]
         return field, cri.SecurityProfile.Unconfined, ""
     if text.startswith("localhost/"):
         return field, cri.SecurityProfile.Localhost, text.removeprefix("localhost/")
-    raise InvalidConfig(field, f'"{text}" is none of runtime/default, unconfined and localhost/NAME')
+    raise InvalidConfig(field, f'"{text}" must be runtime/default, unconfined or localhost/NAME')

@@ -24,14 +24,14 @@ def mask(names: Iterable[str]) -> int:
 def parse(names: Iterable[str], field: str) -> frozenset[str]:
     """Names with or without ``CAP_``, in any case; ``ALL`` is every one. Raises InvalidConfig."""
     capabilities: set[str] = set()
-    for given in names:
-        name = given.upper().removeprefix("CAP_")
+    for raw_name in names:
+        name = raw_name.upper().removeprefix("CAP_")
         if name == "ALL":
             capabilities |= ALL
         elif name in ALL:
             capabilities.add(name)
         else:
-            raise InvalidConfig(field, f'there is no capability "{given}"')
+            raise InvalidConfig(field, f'unknown capability "{raw_name}"')
     return frozenset(capabilities)
 
 

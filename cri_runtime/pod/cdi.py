@@ -1,7 +1,7 @@
-"""Adds devices by their names (CDI) to a container: what the specs of their vendors say, written into CRI's messages.
+"""Injects CDI devices into a container: applies the edits in their vendors' specs to CRI messages.
 
-A spec is a file of JSON or YAML. It lists environment, device nodes, mounts, groups and hooks for each device. The
-options ``nosuid``, ``nodev`` and ``noexec`` of mounts are ignored: the container's own limits hold for them, too.
+A spec is a JSON or YAML file. It lists environment, device nodes, mounts, groups and hooks for each device. The mount
+options ``nosuid``, ``nodev`` and ``noexec`` are ignored: the container's own limits apply to these mounts too.
 Source: the Container Device Interface, SPEC.md.
 """
 
@@ -19,7 +19,7 @@ DIRECTORIES = "/etc/cdi,/var/run/cdi"
 """Where vendors put their specs. A later directory has priority."""
 DONE = {"env", "deviceNodes", "mounts", "additionalGids", "hooks"}
 HOOK_TIMEOUT_S = 30
-"""How long a hook may take if its spec does not say."""
+"""How long a hook may take if its spec sets no timeout."""
 PLAIN = {"ro", "rw", "bind", "rbind", "nosuid", "nodev", "noexec", "private", "rprivate"}
 PROPAGATION = {
     "slave": cri.PROPAGATION_HOST_TO_CONTAINER,
@@ -32,17 +32,17 @@ PROPAGATION = {
 def inject(config: cri.ContainerConfig, directories: Iterable[Path]) -> list[Hook]:
     """Add the devices that the config names to it, and return their hooks, for which CRI has no field.
 
-    Raises InvalidConfig; then the config is half-changed.
+    Raises InvalidConfig; the config is then partly changed.
     """
     hooks: list[Hook] = []
     if not config.CDI_devices:
         return hooks
-    specs, done = list(_specs(directories)), set()
-    for index, wanted in enumerate(config.CDI_devices):
+    specs, applied = list(_specs(directories)), set()
+    for index, device in enumerate(config.CDI_devices):
         field = f"config.CDI_devices[{index}]"
-        number, edits = _find(wanted.name, specs, field)
-        if number not in done:  # the edits for all devices of a spec, once
-            done.add(number)
+        number, edits = _find(device.name, specs, field)
+        if number not in applied:  # the edits for all devices of a spec, once
+            applied.add(number)
             hooks += _apply(config, specs[number].get("containerEdits") or {}, field)
         hooks += _apply(config, edits, field)
     return hooks
@@ -63,7 +63,7 @@ def write_bundle(home: Path, document: Spec) -> None:
 
 
 def _specs(directories: Iterable[Path]) -> Iterator[Mapping[str, Any]]:
-    """The specs, those with priority last. A file that cannot be read hides no others."""
+    """The specs, those with priority last. Unreadable files are skipped."""
     for directory in directories:
         for path in sorted(directory.glob("*")):
             if path.suffix not in (".json", ".yaml", ".yml"):
@@ -91,17 +91,17 @@ def _find(name: str, specs: Sequence[Mapping[str, Any]], field: str) -> tuple[in
     """The number of the spec that has a device, and the device's own edits."""
     kind, sign, short = name.partition("=")
     if not sign:
-        raise InvalidConfig(field, f'"{name}" is no name of a device such as vendor.com/class=name')
+        raise InvalidConfig(field, f'"{name}" is not a device name such as vendor.com/class=name')
     for number in reversed(range(len(specs))):
         for device in specs[number].get("devices") or () if specs[number]["kind"] == kind else ():
             if device.get("name") == short:
                 return number, device.get("containerEdits") or {}
-    raise InvalidConfig(field, f'no spec of this node has the device "{name}"')
+    raise InvalidConfig(field, f'no CDI spec on this node has the device "{name}"')
 
 
 def _apply(config: cri.ContainerConfig, edits: Mapping[str, Any], field: str) -> list[Hook]:
     if unknown := sorted(key for key, value in edits.items() if value and key not in DONE):
-        raise InvalidConfig(field, f"its spec asks for {', '.join(unknown)}, which this runtime does not do")
+        raise InvalidConfig(field, f"its spec requires {', '.join(unknown)}, which this runtime does not support")
     for pair in edits.get("env") or ():
         key, _, value = pair.partition("=")
         for index in reversed(range(len(config.envs))):
@@ -123,7 +123,7 @@ def _apply(config: cri.ContainerConfig, edits: Mapping[str, Any], field: str) ->
 def _hook(hook: Mapping[str, Any], field: str) -> Hook:
     name, path = hook.get("hookName", ""), str(hook.get("path", ""))
     if name not in STATES:
-        raise InvalidConfig(field, f'its spec asks for a hook "{name}", and this runtime has {", ".join(STATES)}')
+        raise InvalidConfig(field, f'its spec requires a hook "{name}", but this runtime supports {", ".join(STATES)}')
     if not path.startswith("/"):
         raise InvalidConfig(field, f'its spec has a hook "{path}", whose path must be absolute')
     args, env = [*map(str, hook.get("args") or [path])], [*map(str, hook.get("env") or ())]
@@ -134,11 +134,13 @@ def _hook(hook: Mapping[str, Any], field: str) -> Hook:
 def _mount(config: cri.ContainerConfig, mount: Mapping[str, Any], field: str) -> None:
     options = set(mount.get("options") or ())
     if mount.get("type", "bind") not in ("", "bind", "none") or options - PLAIN - PROPAGATION.keys():
-        text = f"its spec asks for a {mount.get('type', 'bind')} mount with {','.join(sorted(options))}"
-        raise InvalidConfig(field, f"{text}, which this runtime does not do")
+        text = f"its spec requires a {mount.get('type', 'bind')} mount with {','.join(sorted(options))}"
+        raise InvalidConfig(field, f"{text}, which this runtime does not support")
     config.mounts.add(
         container_path=mount["containerPath"],
         host_path=mount["hostPath"],
         readonly="ro" in options,
-        propagation=next((PROPAGATION[each] for each in sorted(options & PROPAGATION.keys())), cri.PROPAGATION_PRIVATE),
+        propagation=next(
+            (PROPAGATION[option] for option in sorted(options & PROPAGATION.keys())), cri.PROPAGATION_PRIVATE
+        ),
     )

@@ -28,17 +28,17 @@ KIND = ("network", "uts", "join", "ipc", "pid", "userns")
 """The fields of a pod that its supervisor needs to create the namespaces."""
 
 STOP_PATIENCE_S = 30.0
-"""How long a supervisor may take to kill its containers before the daemon ends it, seconds."""
+"""How long a supervisor may take to kill its containers before the daemon terminates it, seconds."""
 FIND_PATIENCE_S = 30.0
-"""How long a supervisor may take to answer a restarted daemon before it is killed: a hung one must not block it."""
+"""How long a supervisor may take to respond to a restarted daemon before it is killed: a hung one must not block it."""
 PID = "supervisor.pid"
-"""The file in the state directory with the supervisor's process id, to kill one that does not answer."""
+"""The file in the state directory with the supervisor's process id, to kill one that does not respond."""
 QUIT_PATIENCE_S = 10.0
 """How long a supervisor may take to unmount and exit before it is killed, seconds. The caller then unmounts."""
 
 
 class Connection:
-    """Requests, answers and events over one socket. Calls ``on_event(message)``, and ``on_end()`` at the end."""
+    """Requests, responses and events over one socket. Calls ``on_event(message)``, and ``on_end()`` when it closes."""
 
     def __init__(
         self, sock: socket.socket, on_event: Callable[[dict[str, Any]], None], on_end: Callable[[], None]
@@ -47,25 +47,25 @@ class Connection:
         self._socket, self._on_event, self._on_end = sock, on_event, on_end
         self._reader = messages.Reader(sock)
         self._waiting: dict[int, asyncio.Future[Answer]] = {}
-        self._sequence = secrets.randbits(48)  # random, so that answers to an earlier daemon match no request
+        self._sequence = secrets.randbits(48)  # random, so that responses to an earlier daemon match no request
         self._sending = asyncio.Lock()
         self._loop = asyncio.get_running_loop()
         self._loop.add_reader(sock.fileno(), self._readable)
 
     async def request(self, op: str, fds: Sequence[int] = (), **fields: Any) -> Answer:
-        """Send a request and wait for its answer. The caller keeps ``fds``. Raises ShimFailed, SupervisorGone."""
+        """Send a request and wait for its response. The caller keeps ``fds``. Raises ShimFailed, SupervisorGone."""
         self._sequence += 1
         sequence = self._sequence  # concurrent requests change self._sequence
-        answer: asyncio.Future[Answer] = self._loop.create_future()
-        self._waiting[sequence] = answer
+        response: asyncio.Future[Answer] = self._loop.create_future()
+        self._waiting[sequence] = response
         try:
             await self._send({"op": op, "seq": sequence, **fields}, fds)
-            return await answer
+            return await response
         finally:
             self._waiting.pop(sequence, None)
 
     async def tell(self, op: str, fds: Sequence[int] = (), **fields: Any) -> None:
-        """Send a request that has no answer. The caller keeps ``fds``. Raises SupervisorGone."""
+        """Send a request that has no response. The caller keeps ``fds``. Raises SupervisorGone."""
         await self._send({"op": op, "seq": 0, **fields}, fds)
 
     async def _send(self, message: dict[str, Any], fds: Sequence[int]) -> None:
@@ -130,35 +130,35 @@ class Zygote:
         self._socket: socket.socket | None = None
 
     def start(self) -> None:
-        """Start the process, unless it could not make namespaces. Raises OSError."""
+        """Start the process, unless it would not be allowed to create namespaces. Raises OSError."""
         if not may_isolate():
             return
-        self._socket, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
-        with theirs:
+        self._socket, child_end = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+        with child_end:
             executable, command = interpreter.command()
-            self._process = subprocess.Popen(command, executable=executable, stdin=theirs.fileno(), cwd="/", env={})
+            self._process = subprocess.Popen(command, executable=executable, stdin=child_end.fileno(), cwd="/", env={})
 
     def supervisor(self, kind: Kind) -> socket.socket:
         """Fork a supervisor without a pod; returns the connection to it, which the caller closes. Raises OSError."""
         if self._socket is None and not may_isolate():
             raise PermissionError(NO_CONTAINERS)
-        ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_STREAM)
-        with theirs:
+        daemon_end, child_end = socket.socketpair(socket.AF_UNIX, socket.SOCK_STREAM)
+        with child_end:
             try:
-                self._ask(kind, theirs)
+                self._request_fork(kind, child_end)
             except OSError:  # the zygote has died
                 self.close()
                 self.start()
-                self._ask(kind, theirs)
-        return ours
+                self._request_fork(kind, child_end)
+        return daemon_end
 
-    def _ask(self, kind: Kind, connection: socket.socket) -> None:
+    def _request_fork(self, kind: Kind, connection: socket.socket) -> None:
         if self._socket is None:
             raise BrokenPipeError
         messages.send(self._socket, {"op": "fork", "kind": kind}, (connection.fileno(),))
 
     def close(self) -> None:
-        """End the zygote. Supervisors keep running."""
+        """Stop the zygote. Supervisors keep running."""
         if self._socket:
             self._socket.close()
             self._socket = None
@@ -202,7 +202,7 @@ class Supervisor:
         state: Path, on_event: Callable[[dict[str, Any]], None], on_end: Callable[[], None]
     ) -> "tuple[Supervisor, dict[str, Any]] | None":
         """The supervisor that an earlier daemon started, and its containers' reports. None if it is dead; one that does
-        not answer is killed."""
+        not respond is killed."""
         try:
             sock = connect_unix(str(state), SOCKET)
         except OSError:
@@ -214,9 +214,9 @@ class Supervisor:
         except ShimFailed:
             return None
         except TimeoutError:
-            log.error("supervisor does not answer; killing it", extra={"state": str(state)})
+            log.error("supervisor is not responding; killing it", extra={"state": str(state)})
             supervisor.connection.close()
-            await _end_hung(state)
+            await _kill_hung(state)
             return None
         supervisor.pid, supervisor.forks = int(ok["pid"]), "forks" in ok
         return supervisor, ok["containers"]
@@ -229,12 +229,12 @@ class Supervisor:
             return await self.connection.request(op, (program, *fds) if op == "exec" else (*fds, program), **fields)
 
     async def end_containers(self) -> None:
-        """Make the supervisor kill all its containers, and wait for their end, for at most STOP_PATIENCE_S."""
+        """Make the supervisor kill all its containers, and wait until they exit, for at most STOP_TIMEOUT_S."""
         try:
             async with asyncio.timeout(STOP_PATIENCE_S):
                 await self.request("stop")
         except (ShimFailed, TimeoutError) as err:
-            log.warning("supervisor did not end its containers", extra={"pid": self.pid, "cause": str(err)})
+            log.warning("supervisor did not stop its containers", extra={"pid": self.pid, "cause": str(err)})
 
     async def quit(self) -> None:
         """Make the supervisor unmount and exit; kill it if it does not. Returns when it is gone."""
@@ -266,8 +266,8 @@ def _is_supervisor(pid: int, state: Path) -> bool:
         return False
 
 
-async def _end_hung(state: Path) -> None:
-    """Kill the supervisor with this state directory, and wait for its end."""
+async def _kill_hung(state: Path) -> None:
+    """Kill the supervisor with this state directory, and wait for it to exit."""
     try:
         pid = int((state / PID).read_text())
         pidfd = compat.pidfd_open(pid)

@@ -1,4 +1,4 @@
-"""Starts, stops and removes containers, as clients and their pods ask."""
+"""Starts, stops and removes containers."""
 
 import asyncio
 import logging
@@ -22,27 +22,27 @@ log = logging.getLogger(__name__)
 class Containers:
     """Operations on containers. Each either completes or leaves nothing behind, even if it is cancelled."""
 
-    def __init__(self, world: World) -> None:
-        self._world = world
+    def __init__(self, runtime: World) -> None:
+        self._runtime = runtime
 
     # --- start
 
     async def start(self, name: str, size: tuple[int, ...] = ()) -> None:
         """Start a CREATED container; ``size``: (width, height) of its terminal. Raises NotFound, WrongState,
         StartFailed (then it is EXITED with code 128)."""
-        await asyncio.shield(self._start(self._world.container(name), size))
+        await asyncio.shield(self._start(self._runtime.container(name), size))
 
     async def _start(self, container: Container, size: tuple[int, ...]) -> None:
         """Must not be cancelled while it holds the lock: the container would be half started."""
         async with container.lock:
-            await self._start_locked(self._world.container(container.record.id), size)  # it may have been removed
+            await self._start_locked(self._runtime.container(container.record.id), size)  # it may have been removed
 
     async def _start_locked(self, container: Container, size: tuple[int, ...]) -> None:
         record = container.record
         lifecycle.require_created(record)
-        sandbox = self._world.sandbox(record.sandbox_id)
+        sandbox = self._runtime.sandbox(record.sandbox_id)
         lifecycle.require_ready(sandbox.record)
-        await self._world.hooks.start_container(record)
+        await self._runtime.hooks.start_container(record)
         if record.log_path:
             Path(record.log_path).parent.mkdir(parents=True, exist_ok=True)
         early, container.early = container.early, {}  # close_early() must not close them during the start
@@ -55,7 +55,7 @@ class Containers:
         finally:
             for fd in early.values():
                 os.close(fd)
-        apply(self._world, container, report)
+        apply(self._runtime, container, report)
         for warning in report["warnings"]:
             log.warning(warning, extra={"container": record.id[:13]})
 
@@ -64,9 +64,9 @@ class Containers:
     ) -> dict[str, Any]:
         """Make the first process execute its program; returns its report. Usually the process exists already and waits
         for this; otherwise it is created now. Raises ShimFailed."""
-        home = self._world.container_home(container.record.id)
-        what = {"container": container.record.id, "directory": str(home), "attach": list(early), "size": size}
-        report, _ = await supervisor.request("start", (*early.values(),), **what)
+        home = self._runtime.container_home(container.record.id)
+        fields = {"container": container.record.id, "directory": str(home), "attach": list(early), "size": size}
+        report, _ = await supervisor.request("start", (*early.values(),), **fields)
         return report
 
     def _start_failed(self, container: Container, err: ShimFailed) -> StartFailed:
@@ -74,8 +74,8 @@ class Containers:
         error = {"step": err.step, "errno": err.errno, "path": err.path, "text": err.text}
         report = {"state": "exited", "exit_code": 128, "started_at": 0, "finished_at": now, "error": error}
         if container.record.status.state == "created":  # the supervisor has written no status
-            write_last(str(self._world.container_home(container.record.id)), report)
-            apply(self._world, container, report)
+            write_last(str(self._runtime.container_home(container.record.id)), report)
+            apply(self._runtime, container, report)
         name = container.record.message.metadata.name
         return StartFailed(f'cannot start container "{name}": {lifecycle.start_error_text(error)}')
 
@@ -85,7 +85,7 @@ class Containers:
         """Send the stop signal, and SIGKILL after ``timeout_s`` (0: at once). On return the container is EXITED.
         Ignores unknown ids."""
         try:
-            container = self._world.container(name)
+            container = self._runtime.container(name)
         except NotFound:
             return
         if container.record.status.state == "created":
@@ -95,9 +95,9 @@ class Containers:
             await self._stop(container, timeout_s)
 
     async def _stop(self, container: Container, timeout_s: float) -> None:
-        supervisor = self._world.sandbox(container.record.sandbox_id).supervisor
+        supervisor = self._runtime.sandbox(container.record.sandbox_id).supervisor
         if supervisor is None:
-            await container.exited.wait()  # the sandbox is being ended
+            await container.exited.wait()  # the sandbox is being stopped
             return
         try:
             if timeout_s > 0:
@@ -120,7 +120,7 @@ class Containers:
     async def remove(self, name: str) -> None:
         """Stop the container if needed, and remove everything but its log. Ignores unknown ids."""
         try:
-            container = self._world.container(name)
+            container = self._runtime.container(name)
         except NotFound:
             return
         await asyncio.shield(self._remove(container))
@@ -128,7 +128,7 @@ class Containers:
     async def _remove(self, container: Container) -> None:
         async with container.lock:
             await self._clear(container)
-            await self._world.erase(container.record)
+            await self._runtime.erase(container.record)
             self.forget(container)
 
     async def clear(self, container: Container) -> None:
@@ -137,38 +137,38 @@ class Containers:
             await self._clear(container)
 
     async def _clear(self, container: Container) -> None:
-        if container.record.status.state == "running" and container.record.sandbox_id in self._world.sandboxes:
+        if container.record.status.state == "running" and container.record.sandbox_id in self._runtime.sandboxes:
             await self._stop(container, 0)
         record = container.record
         container.close_early()
-        sandbox = self._world.sandboxes.get(record.sandbox_id)
+        sandbox = self._runtime.sandboxes.get(record.sandbox_id)
         if sandbox and sandbox.supervisor:
             try:
                 await sandbox.supervisor.request("forget", container=record.id)
             except ShimFailed:
                 pass
-        await remove_cgroup(self._world.cgroups, record.cgroup)
+        await remove_cgroup(self._runtime.cgroups, record.cgroup)
 
     def forget(self, container: Container) -> None:
         """Remove the container from memory, once its record is deleted. Idempotent."""
         record = container.record
-        if self._world.containers.pop(record.id, None) is None:
+        if self._runtime.containers.pop(record.id, None) is None:
             return
         for image_id in record.images():
-            self._world.images.unpin(image_id, record.id)
-        self._world.names.discard(container_name(record))
-        self._world.events.publish(record.id, record.sandbox_id, Kind.DELETED)
-        self._world.hooks.removed(record)
+            self._runtime.images.unpin(image_id, record.id)
+        self._runtime.names.discard(container_name(record))
+        self._runtime.events.publish(record.id, record.sandbox_id, Kind.DELETED)
+        self._runtime.hooks.removed(record)
 
     # --- log
 
     async def reopen_log(self, name: str) -> None:
         """Continue the log in a new file. Raises NotFound, WrongState, ShimFailed."""
-        record = self._world.container(name).record
+        record = self._runtime.container(name).record
         lifecycle.require_running(record)
-        sandbox = self._world.sandbox(record.sandbox_id)
+        sandbox = self._runtime.sandbox(record.sandbox_id)
         try:
             await sandbox.require_supervisor().request("reopen", container=record.id)
         except ShimFailed:
-            lifecycle.require_running(self._world.container(name).record)  # raises if it has ended
+            lifecycle.require_running(self._runtime.container(name).record)  # raises if it has exited
             raise

@@ -1,4 +1,4 @@
-"""Creates containers, up to where their first process waits for the start."""
+"""Creates containers, up to the point where their first process waits to be started."""
 
 import asyncio
 import functools
@@ -33,45 +33,45 @@ from protos.cri import runtime_pb2 as cri
 MACHINE = os.uname().machine
 
 
-async def create_container(world: World, sandbox_name: str, config: cri.ContainerConfig) -> str:
+async def create_container(runtime: World, sandbox_name: str, config: cri.ContainerConfig) -> str:
     """Create a container; returns its id. Raises NotFound, WrongState, InvalidConfig, NameTaken, ImageNotFound,
     ResourcesRefused."""
-    sandbox = world.sandbox(sandbox_name)
+    sandbox = runtime.sandbox(sandbox_name)
     lifecycle.require_ready(sandbox.record)
-    device_hooks = cdi.inject(config, world.cdi_directories)
+    device_hooks = cdi.inject(config, runtime.cdi_directories)
     validate_container(config)
     validate_user_namespace_of(config, sandbox.record.message)
-    _require_target(world, sandbox, config.linux.security_context.namespace_options)
-    image = world.images.get(config.image.image, removed=True)  # after "rmi --force" a container can still restart
-    volumes = _volume_images(world, config)
-    apparmor = await world.apparmor.choose(config.linux.security_context)
+    _require_target(runtime, sandbox, config.linux.security_context.namespace_options)
+    image = runtime.images.get(config.image.image, removed=True)  # after "rmi --force" a container can still restart
+    volumes = _volume_images(runtime, config)
+    apparmor = await runtime.apparmor.choose(config.linux.security_context)
     container_id = secrets.token_hex(32)
     name = ("container", sandbox.record.id, config.metadata.name, config.metadata.attempt)
-    if name in world.names:
+    if name in runtime.names:
         raise NameTaken(
-            f'container "{config.metadata.name}" attempt {config.metadata.attempt} exists already in pod sandbox '
-            f"{sandbox.record.id[:13]}: remove it or raise the attempt"
+            f'container "{config.metadata.name}" attempt {config.metadata.attempt} already exists in pod sandbox '
+            f"{sandbox.record.id[:13]}: remove it or increase the attempt"
         )
-    world.names.add(name)
+    runtime.names.add(name)
     try:
-        async with world.hooks.creating(sandbox.record, container_id, config):
+        async with runtime.hooks.creating(sandbox.record, container_id, config):
             validate_container(config)  # again, since plugins may have changed it
-            container = await _make(world, sandbox, container_id, config, image, volumes, apparmor, device_hooks)
+            container = await _create(runtime, sandbox, container_id, config, image, volumes, apparmor, device_hooks)
             lifecycle.require_ready(sandbox.record)  # it may have been stopped or removed meanwhile
     except BaseException:
         try:
-            await asyncio.shield(_unmake(world, container_id, [image.id, *volumes]))
+            await asyncio.shield(_roll_back(runtime, container_id, [image.id, *volumes]))
         finally:
-            world.names.discard(name)
+            runtime.names.discard(name)
         raise
-    world.containers[container_id] = container
-    world.events.publish(container_id, sandbox.record.id, Kind.CREATED)
-    world.hooks.created(container.record)
+    runtime.containers[container_id] = container
+    runtime.events.publish(container_id, sandbox.record.id, Kind.CREATED)
+    runtime.hooks.created(container.record)
     return container_id
 
 
-async def _make(
-    world: World,
+async def _create(
+    runtime: World,
     sandbox: Sandbox,
     container_id: str,
     config: cri.ContainerConfig,
@@ -81,14 +81,14 @@ async def _make(
     device_hooks: list[Hook],
 ) -> Container:
     for used in (image.id, *volumes):
-        world.images.pin(used, container_id)
-    lower = await world.images.lower_dirs(image.id)
-    volume_layers = {used: await world.images.lower_dirs(used) for used in volumes}
+        runtime.images.pin(used, container_id)
+    lower = await runtime.images.lower_dirs(image.id)
+    volume_layers = {used: await runtime.images.lower_dirs(used) for used in volumes}
     user = _resolve_user(spec.wanted_user(config, image.config), tuple(lower))
     pod = sandbox.record.message
-    parent = pod.linux.cgroup_parent or world.cgroup_parent
+    parent = pod.linux.cgroup_parent or runtime.cgroup_parent
     record = _new_record(container_id, sandbox, config, image, user, f"/{parent.strip('/')}/{container_id}")
-    home = world.container_home(container_id)
+    home = runtime.container_home(container_id)
     home.mkdir(parents=True, mode=0o700)
     for name in ("upper", "work"):
         (home / name).mkdir()
@@ -99,28 +99,28 @@ async def _make(
         if RIGHTS.is_confined:
             lower = await asyncio.to_thread(shifted, lower, home / "shifted", ids)
     (home / "upper").chmod(lower[0].stat().st_mode & 0o7777)  # the mode of "/" in the container
-    places = spec.Places(
+    paths = spec.Places(
         container=home,
-        shared=world.sandbox_state(sandbox.record.id) / SHARED,
+        shared=runtime.sandbox_state(sandbox.record.id) / SHARED,
         lower=lower,
-        cgroup_mounts=world.cgroups.mounts(),
+        cgroup_mounts=runtime.cgroups.mounts(),
         log=record.log_path,
         volumes=volume_layers,
     )
-    document = spec.build(container_id, config, pod, image.config, user, places, MACHINE, world.available_capabilities)
-    if donor := ipc_donor(world, pod):
-        document["shm"] = str(world.sandbox_state(donor.record.id) / SHARED / SHM)
+    document = spec.build(container_id, config, pod, image.config, user, paths, MACHINE, runtime.available_capabilities)
+    if donor := ipc_donor(runtime, pod):
+        document["shm"] = str(runtime.sandbox_state(donor.record.id) / SHARED / SHM)
     if (
         document["pid"] == "target"
-        and (target := world.container(document["target"]).record).sandbox_id != sandbox.record.id
+        and (target := runtime.container(document["target"]).record).sandbox_id != sandbox.record.id
     ):
         document["target_process"] = target.status.pid, start_ticks(target.status.pid)
     # The record comes before the cgroup, so that recovery finds everything that exists.
-    durable = world.records.create(record, functools.partial(take_room, str(home)))
+    durable = runtime.records.create(record, functools.partial(take_room, str(home)))
     limits = replace(spec.limits_of(config.linux.resources), devices=spec.device_rules(config, document["devices"]))
     limits = replace(limits, is_writable=document["privileged"])
     try:
-        document["cgroup"] = spec.joining(world.ancestors.create(record.cgroup, limits))
+        document["cgroup"] = spec.joining(runtime.ancestors.create(record.cgroup, limits))
     except CgroupError as err:
         raise spec.refused_limit(err) from err
     document["process"]["apparmor"] = apparmor
@@ -139,52 +139,52 @@ async def _make(
     return Container(record)
 
 
-def ipc_donor(world: World, pod: cri.PodSandboxConfig) -> Sandbox | None:
+def ipc_donor(runtime: World, pod: cri.PodSandboxConfig) -> Sandbox | None:
     """The sandbox whose IPC namespace and /dev/shm a pod shares, if any. Raises NotFound."""
     name = trusted(pod, pod.annotations, IPC)
-    return world.sandbox(name) if name else None
+    return runtime.sandbox(name) if name else None
 
 
-def _require_target(world: World, sandbox: Sandbox, options: cri.NamespaceOption) -> None:
+def _require_target(runtime: World, sandbox: Sandbox, options: cri.NamespaceOption) -> None:
     """Require that a container whose processes this one joins (pid mode TARGET) is running. The check is in create,
     since the kubelet retries a failed create but never a failed start of a debug container. Raises NotFound,
     WrongState, InvalidConfig."""
     if options.pid != cri.TARGET:
         return
-    target = world.container(options.target_id).record
-    pods = sandbox.record.message, world.sandbox(target.sandbox_id).record.message
+    target = runtime.container(options.target_id).record
+    pods = sandbox.record.message, runtime.sandbox(target.sandbox_id).record.message
     if target.sandbox_id != sandbox.record.id and not all(map(is_started_again, pods)):  # only the engine's may
         field = "config.linux.security_context.namespace_options.target_id"
         raise InvalidConfig(field, f'container "{target.id[:13]}" is in another pod sandbox')
     lifecycle.require_running(target)
     options.target_id = target.id  # expand an abbreviated id
-    document = read_spec(world.container_home(target.id))
+    document = read_spec(runtime.container_home(target.id))
     if document is not None and document["pid"] == "host":
         options.pid = cri.NODE
 
 
-def _volume_images(world: World, config: cri.ContainerConfig) -> list[str]:
+def _volume_images(runtime: World, config: cri.ContainerConfig) -> list[str]:
     """The ids of the images that are mounted as volumes. Sets ``image_ref`` of the mounts. Raises ImageNotFound."""
     mounts = [mount for mount in config.mounts if mount.image.image]
     for mount in mounts:
-        mount.image.image_ref = world.images.get(mount.image.image).id
+        mount.image.image_ref = runtime.images.get(mount.image.image).id
     return list(dict.fromkeys(mount.image.image_ref for mount in mounts))
 
 
-async def _unmake(world: World, container_id: str, image_ids: Sequence[str]) -> None:
+async def _roll_back(runtime: World, container_id: str, image_ids: Sequence[str]) -> None:
     for image_id in image_ids:
-        world.images.unpin(image_id, container_id)
-    for record in world.records.load_container(container_id):
-        await remove_cgroup(world.cgroups, record.cgroup)
-        await world.records.delete(record)
-    remove_tree(world.container_home(container_id))
-    world.ancestors.sweep_later()
+        runtime.images.unpin(image_id, container_id)
+    for record in runtime.records.load_container(container_id):
+        await remove_cgroup(runtime.cgroups, record.cgroup)
+        await runtime.records.delete(record)
+    remove_tree(runtime.container_home(container_id))
+    runtime.ancestors.sweep_later()
 
 
 @functools.lru_cache(maxsize=256)
-def _resolve_user(wanted: Wanted, lower: tuple[Path, ...]) -> User:
+def _resolve_user(requested: Wanted, lower: tuple[Path, ...]) -> User:
     """Cached, since layers do not change. Raises InvalidConfig."""
-    return resolve(wanted, read_from_layers(lower, "etc/passwd"), read_from_layers(lower, "etc/group"))
+    return resolve(requested, read_from_layers(lower, "etc/passwd"), read_from_layers(lower, "etc/group"))
 
 
 def _new_record(

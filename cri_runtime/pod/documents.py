@@ -1,4 +1,4 @@
-"""A container's specification on disk, which the shim executes."""
+"""Reads and writes a container's ``spec.json``, which the shim executes."""
 
 import json
 from pathlib import Path

@@ -5,10 +5,10 @@
     PodError
     ├── NotFound            no such sandbox or container
     ├── AmbiguousId         a prefix that several ids share
-    ├── InvalidConfig       the request breaks CRI's rules; ``field`` says where
+    ├── InvalidConfig       the request violates CRI's rules; ``field`` names the field
     ├── NameTaken           another sandbox or container has this name and attempt
     ├── WrongState          the object is not in the state that the call needs
-    ├── ExecTimeout         an ExecSync ran out of time and was killed
+    ├── ExecTimeout         an ExecSync timed out and was killed
     ├── StartFailed         the program could not be started; the container is EXITED
     ├── ResourcesRefused    the kernel refused limits
     ├── PluginRefused       an NRI plugin refused the call, or asked for something unsupported
@@ -17,7 +17,7 @@
 
 
 class PodError(Exception):
-    """Root of the tree."""
+    """The base class."""
 
 
 class NotFound(PodError):
@@ -29,11 +29,11 @@ class NotFound(PodError):
 
 
 class AmbiguousId(PodError):
-    """Several ids begin with this prefix: give more digits."""
+    """Several ids begin with this prefix: use a longer one."""
 
 
 class InvalidConfig(PodError):
-    """The request breaks a rule of CRI; ``field`` is its path in the request."""
+    """The request violates a rule of CRI; ``field`` is its path in the request."""
 
     def __init__(self, field: str, text: str) -> None:
         super().__init__(f"{field}: {text}")
@@ -41,7 +41,7 @@ class InvalidConfig(PodError):
 
 
 class NameTaken(PodError):
-    """Another sandbox or container has this name and attempt; remove it or raise the attempt."""
+    """Another sandbox or container has this name and attempt; remove it or increase the attempt."""
 
 
 class WrongState(PodError):
@@ -65,7 +65,7 @@ class ResourcesRefused(PodError):
 
 
 class ShimFailed(PodError):
-    """A supervisor or the zygote refused a request. Tells which step failed, with which errno and on which path."""
+    """A supervisor or the zygote rejected a request. Has the step that failed, its errno and its path."""
 
     def __init__(self, step: str, errno: int, path: str, text: str) -> None:
         super().__init__(f"{step}: {text}" + (f": {path}" if path else ""))
@@ -73,7 +73,7 @@ class ShimFailed(PodError):
 
 
 class SupervisorGone(ShimFailed):
-    """The supervisor ended before it answered; its pod is dead."""
+    """The supervisor exited before it responded; its pod is dead."""
 
     def __init__(self) -> None:
         super().__init__("supervisor", 0, "", "the pod's supervisor is gone")

@@ -64,6 +64,6 @@ class Events:
             while (event := await queue.get()) is not None:
                 yield event
             if not self._is_closed:
-                raise Lagging("more than 4096 events waited: subscribe again, and list first")
+                raise Lagging("more than 4096 events were pending: list again, and resubscribe")
         finally:
             self._queues.discard(queue)

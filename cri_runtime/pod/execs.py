@@ -25,12 +25,12 @@ from knarr.linux.netns import entered, opened
 OUTPUT_MAX = 16 << 20
 """Bytes that ExecSync keeps of each stream; it reads the rest and drops it."""
 ANSWER_MAX = OUTPUT_MAX - 4096
-"""Bytes of both streams together in an answer: CRI clients refuse messages above 16 MiB."""
+"""Bytes of both streams together in a response: CRI clients reject messages above 16 MiB."""
 CHUNK_BYTES = 64 << 10
 F_GETPIPE_SZ = 1032
 KILLED = 128 + signal.SIGKILL
 LIKE_THE_FIRST = ExecOptions()
-"""Run a command like the container's first process: the only way that CRI has."""
+"""Run a command with the settings of the container's first process: the only option in CRI."""
 
 
 @dataclass(frozen=True)
@@ -47,17 +47,17 @@ class Command:
     """A command that is ready to run in a container."""
 
     directory: str
-    """The container's."""
+    """The container's directory."""
     process: dict[str, Any]
     """The fields in which it differs from the container's first process; ``env`` is added."""
     size: tuple[int, ...]
     """(width, height) of its terminal, if they are known."""
     stays: bool
-    """It keeps running when the daemon goes away."""
+    """The command keeps running when the daemon exits."""
 
 
 class Collector:
-    """Reads a pipe to its end, keeping the first 16 MiB."""
+    """Reads a pipe until EOF, keeping the first 16 MiB."""
 
     def __init__(self, fd: int) -> None:
         os.set_blocking(fd, False)
@@ -78,17 +78,17 @@ class Collector:
 
     def finish(self) -> bytes:
         """Return the output, with what the pipe contains now, and close the pipe. A background process may keep writing
-        to it, so read at most the pipe's capacity and do not wait for its end."""
-        left = fcntl.fcntl(self._fd, F_GETPIPE_SZ)
-        while left > 0 and (taken := self._read()):
-            left -= taken
+        to it, so read at most the pipe's capacity and do not wait for EOF."""
+        remaining = fcntl.fcntl(self._fd, F_GETPIPE_SZ)
+        while remaining > 0 and (taken := self._read()):
+            remaining -= taken
         self._loop.remove_reader(self._fd)
         os.close(self._fd)
         return bytes(self._kept)
 
 
 def fit(stdout: bytes, stderr: bytes) -> tuple[bytes, bytes]:
-    """Cut both so that they fit into one answer. stderr is cut first, but not below half of the answer. Pure."""
+    """Truncate both to fit into one response. stderr is cut first, but not below half of the response. Pure."""
     stderr = stderr[: max(ANSWER_MAX - len(stdout), ANSWER_MAX // 2)]
     return stdout[: ANSWER_MAX - len(stderr)], stderr
 
@@ -96,8 +96,8 @@ def fit(stdout: bytes, stderr: bytes) -> tuple[bytes, bytes]:
 class Execs:
     """Operations on running containers: exec, attach and port-forward."""
 
-    def __init__(self, world: World) -> None:
-        self._world = world
+    def __init__(self, runtime: World) -> None:
+        self._world = runtime
         self._null = os.open("/dev/null", os.O_RDONLY | os.O_CLOEXEC)
         self._namespaces = ThreadPoolExecutor(1, thread_name_prefix="port-forward")
 
@@ -109,8 +109,8 @@ class Execs:
     async def sync(
         self, name: str, command: list[str], timeout_s: float, options: ExecOptions = LIKE_THE_FIRST
     ) -> Result:
-        """Run a command to its end; ``timeout_s`` 0: no limit. Raises NotFound, WrongState, InvalidConfig, StartFailed,
-        ExecTimeout."""
+        """Run a command to completion; ``timeout_s`` 0: no limit. Raises NotFound, WrongState, InvalidConfig,
+        StartFailed, ExecTimeout."""
         container, sandbox = self._running(name, command)
         prepared = await self._prepare(container, command, False, options)
         stdout_read, stdout_write = os.pipe2(os.O_CLOEXEC)
@@ -191,16 +191,16 @@ class Execs:
             os.set_blocking(master, False)
             ends = (master if stdin else None, master if stdout else None, None)
             return ExecSession(self._world, process, ends, master, options.ends_with_client)
-        ours, theirs = _pipes((stdin, stdout, stderr))
+        daemon_ends, process_ends = _pipes((stdin, stdout, stderr))
         try:
-            await process.start(container, prepared, theirs)
+            await process.start(container, prepared, process_ends)
         except BaseException:
-            _close_all(fd for fd in ours if fd is not None)
+            _close_all(fd for fd in daemon_ends if fd is not None)
             process.forget()
             raise
         finally:
-            _close_all(theirs)
-        return ExecSession(self._world, process, ours, -1, options.ends_with_client)
+            _close_all(process_ends)
+        return ExecSession(self._world, process, daemon_ends, -1, options.ends_with_client)
 
     async def attach(
         self, name: str, *, stdin: bool, stdout: bool, stderr: bool, patient: bool = False
@@ -210,12 +210,14 @@ class Execs:
         container = self.require_running(name)
         sandbox = self._world.sandbox(container.record.sandbox_id)
         tty = container.record.tty
-        wanted = (stdout, stderr and not tty)
-        reads, writes = _output_pipes(wanted)
+        requested = (stdout, stderr and not tty)
+        reads, writes = _output_pipes(requested)
         want_input = tty or (stdin and container.record.stdin)  # a resize needs the terminal
-        how = {"stdout": wanted[0], "stderr": wanted[1], "stdin": want_input, "patient": patient}
+        fields = {"stdout": requested[0], "stderr": requested[1], "stdin": want_input, "patient": patient}
         try:
-            ok, fds = await sandbox.require_supervisor().request("attach", writes, container=container.record.id, **how)
+            ok, fds = await sandbox.require_supervisor().request(
+                "attach", writes, container=container.record.id, **fields
+            )
         except BaseException:
             _close_all(fd for fd in reads if fd is not None)
             raise
@@ -231,10 +233,10 @@ class Execs:
         """Connect to the outputs of a CREATED container, from their first byte on. If the client is slow the container
         waits, so that no output is lost. The caller closes a session that no client takes within a minute."""
         if container.early:
-            raise WrongState(f'container "{container.record.id[:13]}" has a client that waits for its start already')
-        wanted = (stdout, stderr and not container.record.tty)
-        reads, writes = _output_pipes(wanted)
-        names = [name for name, want in zip(("stdout", "stderr"), wanted, strict=True) if want]
+            raise WrongState(f'container "{container.record.id[:13]}" already has a client waiting for its start')
+        requested = (stdout, stderr and not container.record.tty)
+        reads, writes = _output_pipes(requested)
+        names = [name for name, want in zip(("stdout", "stderr"), requested, strict=True) if want]
         container.early = dict(zip(names, writes, strict=True))
         return AttachSession(container, (None, *reads), -1, False)
 
@@ -244,8 +246,8 @@ class Execs:
         sandbox = self._world.sandbox(sandbox_name)
         lifecycle.require_ready(sandbox.record)
         netns = self._world.sandbox_state(sandbox.record.id) / NETNS
-        is_on_machine = sandbox.record.host_network and self._world.host_network is None
-        path = "/proc/self/ns/net" if is_on_machine else str(netns)
+        is_on_host = sandbox.record.host_network and self._world.host_network is None
+        path = "/proc/self/ns/net" if is_on_host else str(netns)
         loop = asyncio.get_running_loop()
         failure: OSError | None = None
         for family, address in ((socket.AF_INET, "127.0.0.1"), (socket.AF_INET6, "::1")):
@@ -276,10 +278,10 @@ class Process:
         """Start ``command``. Without ``streams`` it gets a terminal, and the terminal's master is returned; otherwise
         -1. Raises StartFailed."""
         self._supervisor = self._sandbox.require_supervisor()
-        how: dict[str, Any] = {"tty": not streams, **vars(command)}
+        fields: dict[str, Any] = {"tty": not streams, **vars(command)}
         try:
             ok, received = await self._supervisor.request(
-                "exec", streams, exec=self._name, container=container.record.id, **how
+                "exec", streams, exec=self._name, container=container.record.id, **fields
             )
         except ShimFailed as err:
             self.forget()
@@ -298,7 +300,7 @@ class Process:
         return self._exit.done()
 
     async def kill(self) -> None:
-        """Kill the process and wait for its end. Idempotent."""
+        """Kill the process and wait for it to exit. Idempotent."""
         if self._exit.done() or self._supervisor is None:
             return
         try:
@@ -345,14 +347,14 @@ class ExecSession(Session):
 
     def __init__(
         self,
-        world: World,
+        runtime: World,
         process: Process,
         ends: tuple[int | None, int | None, int | None],
         terminal: int,
         kills: bool = False,
     ) -> None:
         super().__init__(ends, terminal)
-        self._world, self._process, self._kills = world, process, kills
+        self._world, self._process, self._kills = runtime, process, kills
         self.pid = process.pid
         self._closed = False
 
@@ -406,27 +408,29 @@ class AttachSession(Session):
         return self._container.record.status.exit_code
 
 
-def _pipes(wanted: tuple[bool, bool, bool]) -> tuple[tuple[int | None, int | None, int | None], tuple[int, int, int]]:
-    """(our ends, the process's ends) of stdin, stdout, stderr. An unwanted stream is None for us, /dev/null for it."""
-    ours: list[int | None] = []
-    theirs: list[int] = []
-    for index, want in enumerate(wanted):
+def _pipes(
+    requested: tuple[bool, bool, bool],
+) -> tuple[tuple[int | None, int | None, int | None], tuple[int, int, int]]:
+    """(daemon's ends, process's ends) of stdin, stdout, stderr. An unused stream is None and /dev/null."""
+    daemon_ends: list[int | None] = []
+    process_ends: list[int] = []
+    for index, want in enumerate(requested):
         if not want:
-            ours.append(None)
-            theirs.append(os.open("/dev/null", os.O_RDWR | os.O_CLOEXEC))
+            daemon_ends.append(None)
+            process_ends.append(os.open("/dev/null", os.O_RDWR | os.O_CLOEXEC))
             continue
         read, write = os.pipe2(os.O_CLOEXEC)
-        mine, other = (write, read) if index == 0 else (read, write)
-        os.set_blocking(mine, False)
-        ours.append(mine)
-        theirs.append(other)
-    return (ours[0], ours[1], ours[2]), (theirs[0], theirs[1], theirs[2])
+        daemon_end, process_end = (write, read) if index == 0 else (read, write)
+        os.set_blocking(daemon_end, False)
+        daemon_ends.append(daemon_end)
+        process_ends.append(process_end)
+    return (daemon_ends[0], daemon_ends[1], daemon_ends[2]), (process_ends[0], process_ends[1], process_ends[2])
 
 
-def _output_pipes(wanted: tuple[bool, bool]) -> tuple[tuple[int | None, int | None], list[int]]:
+def _output_pipes(requested: tuple[bool, bool]) -> tuple[tuple[int | None, int | None], list[int]]:
     reads: list[int | None] = []
     writes: list[int] = []
-    for want in wanted:
+    for want in requested:
         if not want:
             reads.append(None)
             continue

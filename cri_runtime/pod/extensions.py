@@ -1,4 +1,4 @@
-"""Extensions for features of docker that CRI has no field for: our own annotations, and metadata of calls. Pure.
+"""Extensions for Docker features that CRI has no field for: knarr's own annotations and call metadata. Pure.
 
 Other runtimes ignore them. A client that relies on one must first ask Version which runtime it talks to.
 """
@@ -42,15 +42,15 @@ CGROUPNS = "dev.knarr/cgroupns"
 """Container annotation: ``private`` or ``host``, its cgroup namespace. Without it, only a privileged container is in
 the node's."""
 SUBMOUNTS = "dev.knarr/submounts"
-"""Container annotation: a JSON object that says, by the path of a mount in the container, what happens to the mounts
-below its source. ``readonly`` is CRI's recursive_read_only with any propagation, and ``disabled`` leaves them out."""
+"""Container annotation: a JSON object that maps the path of a mount in the container to the treatment of the mounts
+below its source. ``readonly`` is CRI's recursive_read_only with any propagation, and ``disabled`` omits them."""
 
 CONTAINER = "dev.knarr/container-spec"
 """Sandbox annotation: the settings of a container of the engine. Its user may start the container again
 and then expects its files, so a teardown only stops such a pod, while it removes others."""
 
 AFTERCARE = "knarr-aftercare"
-"""Metadata of RunPodSandbox: the program to call when a container of the pod has ended, as a JSON list of arguments for
+"""Metadata of RunPodSandbox: the program to run when a container of the pod has exited, as a JSON list of arguments for
 the Python that runs the daemon. It is not an annotation, since users of a cluster control their pods' annotations."""
 KUBELETS_LABEL = "io.kubernetes.pod.uid"
 """A label that every kubelet sets on its pods. Users of the cluster write the annotations of these: ignore them."""
@@ -71,15 +71,15 @@ LIMITS = (
 
 def wanted_network(config: cri.PodSandboxConfig) -> str:
     """The value of the annotation NETWORK, empty for the pod network. Raises InvalidConfig if it cannot apply."""
-    wanted: str = config.annotations.get(NETWORK, "") if KUBELETS_LABEL not in config.labels else ""
+    network: str = config.annotations.get(NETWORK, "") if KUBELETS_LABEL not in config.labels else ""
     options = config.linux.security_context.namespace_options
-    if wanted and options.network != cri.POD:
+    if network and options.network != cri.POD:
         raise InvalidConfig(f'config.annotations["{NETWORK}"]', "needs a pod with a network of its own")
-    if wanted and config.port_mappings:
-        raise InvalidConfig("config.port_mappings", f"cannot be with the network {wanted}")
-    if wanted not in ("", "none") and options.HasField("userns_options") and options.userns_options.mode == cri.POD:
-        raise InvalidConfig(f'config.annotations["{NETWORK}"]', "cannot be in a user namespace of its own")
-    return wanted
+    if network and config.port_mappings:
+        raise InvalidConfig("config.port_mappings", f"cannot be used with the network {network}")
+    if network not in ("", "none") and options.HasField("userns_options") and options.userns_options.mode == cri.POD:
+        raise InvalidConfig(f'config.annotations["{NETWORK}"]', "cannot be used with a user namespace")
+    return network
 
 
 def has_nodes_name(config: cri.PodSandboxConfig) -> bool:
@@ -134,15 +134,15 @@ class ExecOptions:
     cwd: str = ""
     env: tuple[str, ...] = ()
     env_words: int = 0
-    """The number of words at the beginning of the command that are further variables. Metadata has room for few."""
+    """The number of leading words of the command that are extra variables, since metadata is limited in size."""
     privileged: bool = False
-    """It has all capabilities, and no AppArmor profile."""
+    """The command has all capabilities, and no AppArmor profile."""
     stays: bool = False
-    """It keeps running when the daemon goes away."""
+    """The command keeps running when the daemon exits."""
     size: tuple[int, ...] = ()
     """(width, height) of its terminal."""
     ends_with_client: bool = False
-    """It is killed when its client leaves, as a health check is. ``"stays": false`` in the metadata asks for that."""
+    """The command is killed when its client disconnects, like a health check. Set by ``"stays": false``."""
 
 
 def terminal_size(metadata: Iterable[tuple[str, Any]]) -> tuple[int, ...]:
@@ -150,7 +150,7 @@ def terminal_size(metadata: Iterable[tuple[str, Any]]) -> tuple[int, ...]:
     text = dict(metadata).get(TERMINAL_SIZE, "")
     words = text.split("x") if text else []
     if words and not (len(words) == 2 and all(word.isdecimal() and int(word) < 1 << 16 for word in words)):
-        raise InvalidConfig(TERMINAL_SIZE, f"is WIDTHxHEIGHT, not {text!r}")
+        raise InvalidConfig(TERMINAL_SIZE, f"must be WIDTHxHEIGHT, not {text!r}")
     return tuple(map(int, words))
 
 
@@ -158,18 +158,18 @@ def exec_options(metadata: Iterable[tuple[str, Any]]) -> ExecOptions:
     """The options in a call's metadata. Raises InvalidConfig."""
     text = dict(metadata).get(EXEC, "{}")
     try:
-        given = json.loads(text)
-        options = ExecOptions(given.pop("user", ""), given.pop("cwd", ""), tuple(given.pop("env", ())))
-        options = replace(options, ends_with_client=given.get("stays") is False)
-        switches: dict[str, Any] = {name: given.pop(name, False) is True for name in ("privileged", "stays")}
-        options = replace(options, env_words=max(given.pop("env_words", 0) | 0, 0), **switches)
+        fields = json.loads(text)
+        options = ExecOptions(fields.pop("user", ""), fields.pop("cwd", ""), tuple(fields.pop("env", ())))
+        options = replace(options, ends_with_client=fields.get("stays") is False)
+        switches: dict[str, Any] = {name: fields.pop(name, False) is True for name in ("privileged", "stays")}
+        options = replace(options, env_words=max(fields.pop("env_words", 0) | 0, 0), **switches)
     except (ValueError, TypeError, AttributeError):
-        raise InvalidConfig(EXEC, f"is JSON with user, cwd and env, not {text!r}") from None
+        raise InvalidConfig(EXEC, f"must be JSON with user, cwd and env, not {text!r}") from None
     texts = [options.user, options.cwd, *options.env]
-    if given or not all(isinstance(value, str) and "\0" not in value for value in texts):
-        raise InvalidConfig(EXEC, "knows user, cwd and env, which are text, and env_words, privileged and stays")
+    if fields or not all(isinstance(value, str) and "\0" not in value for value in texts):
+        raise InvalidConfig(EXEC, "supports user, cwd and env, which are text, and env_words, privileged and stays")
     if (options.cwd and not options.cwd.startswith("/")) or not all("=" in value for value in options.env):
-        raise InvalidConfig(EXEC, "wants an absolute cwd, and NAME=VALUE in env")
+        raise InvalidConfig(EXEC, "requires an absolute cwd, and NAME=VALUE in env")
     return replace(options, size=terminal_size(metadata))
 
 
@@ -187,12 +187,12 @@ def aftercare(metadata: Iterable[tuple[str, Any]]) -> tuple[str, ...]:
     """The arguments of the pod's program from the call's metadata, empty for none. Raises InvalidConfig."""
     text = dict(metadata).get(AFTERCARE, "[]")
     try:
-        words = json.loads(text)
+        args = json.loads(text)
     except ValueError:
-        words = None
-    if not isinstance(words, list) or not all(isinstance(word, str) and "\0" not in word for word in words):
-        raise InvalidConfig(AFTERCARE, f"is a JSON list of words, not {text!r}")
-    return tuple(words)
+        args = None
+    if not isinstance(args, list) or not all(isinstance(word, str) and "\0" not in word for word in args):
+        raise InvalidConfig(AFTERCARE, f"must be a JSON list of strings, not {text!r}")
+    return tuple(args)
 
 
 def rlimits(annotations: Mapping[str, str]) -> list[tuple[str, int, int]]:
@@ -220,8 +220,8 @@ def log_limits(annotations: Mapping[str, str]) -> list[int]:
 
 
 def wants_init(annotations: Mapping[str, str], machine: str) -> bool:
-    """True if the container asks for an init. Raises InvalidConfig if there is none for this machine."""
-    wanted = annotations.get(INIT) == "true"
-    if wanted and machine not in MACHINES:
+    """True if the container requests an init. Raises InvalidConfig if there is none for this architecture."""
+    requested = annotations.get(INIT) == "true"
+    if requested and machine not in MACHINES:
         raise InvalidConfig(f'config.annotations["{INIT}"]', f"there is no init for {machine}")
-    return wanted
+    return requested

@@ -14,7 +14,7 @@ class Hooks:
         """A pod was created but is not announced yet. The caller announces it without another await. May refuse."""
 
     async def stop_pod(self, record: SandboxRecord) -> None:
-        """A pod's containers have ended. Its namespaces still exist, but its addresses may already be released."""
+        """A pod's containers have exited. Its namespaces still exist, but its addresses may already be released."""
 
     async def remove_pod(self, record: SandboxRecord) -> None:
         """A pod was removed."""
@@ -41,7 +41,7 @@ class Hooks:
         """Limits have changed."""
 
     def stopped(self, record: ContainerRecord) -> None:
-        """A container has ended."""
+        """A container has exited."""
 
     def removed(self, record: ContainerRecord) -> None:
         """A container was removed."""

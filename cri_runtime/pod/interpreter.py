@@ -1,6 +1,6 @@
 """Starts the shim's interpreter so that no container can reach its file, and serves the supervisors of older versions.
 
-A process on its way into a container is a fork of this interpreter. A container that opens ``/proc/PID/exe`` of it, or
+A process that is entering a container is a fork of this interpreter. A container that opens its ``/proc/PID/exe``, or
 whose program is ``#!/proc/self/exe``, could later overwrite that file on the node (CVE-2019-5736). So the kernel
 executes a sealed copy of the dynamic linker, which then loads Python.
 """
@@ -23,7 +23,7 @@ SHIM = Path(__file__).parent.parent / "shim"
 
 
 @functools.cache
-def _sealed() -> tuple[int, list[str]]:
+def _sealed_executable() -> tuple[int, list[str]]:
     """A sealed copy of the file that the kernel executes, and its first arguments. A static Python is copied itself."""
     with Path(sys.executable).open("rb") as file:
         linker = elf.interpreter if (elf := read_elf(file)) else None
@@ -32,7 +32,7 @@ def _sealed() -> tuple[int, list[str]]:
 
 def command() -> tuple[str, list[str]]:
     """The executable and the arguments that start the shim. Raises OSError."""
-    fd, first = _sealed()
+    fd, first = _sealed_executable()
     return f"/proc/{os.getpid()}/fd/{fd}", [*first, "-I", "-S", "-X", "utf8", str(SHIM)]
 
 

@@ -16,16 +16,16 @@ LOOKS_MAX = 4
 class Layers:
     """Measures writable layers and stores the results in ``Container.layer``. Close it after use."""
 
-    def __init__(self, world: World) -> None:
-        self._world = world
+    def __init__(self, runtime: World) -> None:
+        self._runtime = runtime
         self._threads = ThreadPoolExecutor(LOOKS_MAX, thread_name_prefix="disk-usage")
 
     async def look(self, container: Container) -> None:
-        """Start a measurement, unless one is in progress, and wait for its end, at most PATIENCE_S."""
+        """Start a measurement, unless one is in progress, and wait for it for at most TIMEOUT_S."""
         if container.looking is None:
-            upper = self._world.container_home(container.record.id) / "upper"
+            upper = self._runtime.container_home(container.record.id) / "upper"
             container.looking = asyncio.get_running_loop().run_in_executor(self._threads, disk_usage, upper)
-            container.looking.add_done_callback(lambda look: _keep(container, look))
+            container.looking.add_done_callback(lambda measurement: _store_result(container, measurement))
         await asyncio.wait({container.looking}, timeout=PATIENCE_S)
 
     def close(self) -> None:
@@ -33,7 +33,7 @@ class Layers:
         self._threads.shutdown(wait=False, cancel_futures=True)
 
 
-def _keep(container: Container, look: "asyncio.Future[tuple[int, int]]") -> None:
+def _store_result(container: Container, measurement: "asyncio.Future[tuple[int, int]]") -> None:
     container.looking = None
-    if not look.cancelled() and look.exception() is None:
-        container.layer = (time.time_ns(), *look.result())
+    if not measurement.cancelled() and measurement.exception() is None:
+        container.layer = (time.time_ns(), *measurement.result())

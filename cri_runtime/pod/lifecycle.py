@@ -19,7 +19,7 @@ LOST_TEXT = "the pod's supervisor died, and the container with it"
 def require_ready(record: SandboxRecord) -> None:
     """Raises WrongState unless the sandbox is READY."""
     if not record.ready:
-        raise WrongState(f'pod sandbox "{record.id[:13]}" is not ready: it was stopped or has died; make a new attempt')
+        raise WrongState(f'pod sandbox "{record.id[:13]}" is not ready: it was stopped or has died; create a new one')
 
 
 def require_created(record: ContainerRecord) -> None:
@@ -43,10 +43,10 @@ def observed(record: ContainerRecord, report: Mapping[str, Any]) -> ContainerRec
         return record
     if report["state"] == "running":
         return replace(record, status=Status("running", report["pid"], report["started_at"]))
-    return replace(record, status=_exited(report))
+    return replace(record, status=_exit_status(report))
 
 
-def _exited(report: Mapping[str, Any]) -> Status:
+def _exit_status(report: Mapping[str, Any]) -> Status:
     code, error = report["exit_code"], report.get("error")
     if report.get("lost"):
         reason, message = "Unknown", LOST_TEXT

@@ -17,17 +17,17 @@ from cri_runtime.pod.world import Container, Sandbox, World
 from protos.cri import runtime_pb2 as cri
 
 FILES_MAX = 20_000
-"""The most open files that are counted in a container: it may have millions, and each takes some microseconds."""
+"""The maximum number of open files counted per container: it may have millions, and each takes microseconds."""
 LABELS = ("container", "id", "image", "name", "namespace", "pod")
 SECOND_NS = 1_000_000_000
 
 TABLE: dict[str, tuple[int, tuple[str, ...], str]] = {
     "container_blkio_device_usage_total": (cri.COUNTER, ("device", "operation"), "Bytes moved to and from a device"),
-    "container_cpu_cfs_periods_total": (cri.COUNTER, (), "Enforcement periods that have passed"),
-    "container_cpu_cfs_throttled_periods_total": (cri.COUNTER, (), "Periods in which it was throttled"),
-    "container_cpu_cfs_throttled_seconds_total": (cri.COUNTER, (), "Time it was throttled, in seconds"),
+    "container_cpu_cfs_periods_total": (cri.COUNTER, (), "Elapsed enforcement periods"),
+    "container_cpu_cfs_throttled_periods_total": (cri.COUNTER, (), "Throttled periods"),
+    "container_cpu_cfs_throttled_seconds_total": (cri.COUNTER, (), "Time throttled, in seconds"),
     "container_cpu_system_seconds_total": (cri.COUNTER, (), "Time in the kernel, in seconds"),
-    "container_cpu_usage_seconds_total": (cri.COUNTER, ("cpu",), "Processor time, in seconds"),
+    "container_cpu_usage_seconds_total": (cri.COUNTER, ("cpu",), "CPU time, in seconds"),
     "container_cpu_user_seconds_total": (cri.COUNTER, (), "Time in user space, in seconds"),
     "container_file_descriptors": (cri.GAUGE, (), "Open file descriptors"),
     "container_fs_inodes_free": (cri.GAUGE, ("device",), "Free inodes of the file system of writable layers"),
@@ -38,17 +38,17 @@ TABLE: dict[str, tuple[int, tuple[str, ...], str]] = {
     "container_fs_usage_bytes": (cri.GAUGE, ("device",), "Bytes of the writable layer"),
     "container_fs_writes_bytes_total": (cri.COUNTER, ("device",), "Bytes written to a device"),
     "container_fs_writes_total": (cri.COUNTER, ("device",), "Writes to a device"),
-    "container_last_seen": (cri.GAUGE, (), "When it was measured last, in seconds since the epoch"),
+    "container_last_seen": (cri.GAUGE, (), "Time of the last measurement, in seconds since the epoch"),
     "container_memory_cache": (cri.GAUGE, (), "Bytes of page cache"),
-    "container_memory_failcnt": (cri.COUNTER, (), "How often it met its memory limit"),
+    "container_memory_failcnt": (cri.COUNTER, (), "Times the memory limit was hit"),
     "container_memory_failures_total": (cri.COUNTER, ("failure_type", "scope"), "Page faults"),
     "container_memory_kernel_usage": (cri.GAUGE, (), "Bytes of kernel memory"),
     "container_memory_mapped_file": (cri.GAUGE, (), "Bytes of mapped files"),
-    "container_memory_max_usage_bytes": (cri.GAUGE, (), "The most memory it has used, in bytes"),
+    "container_memory_max_usage_bytes": (cri.GAUGE, (), "Maximum memory usage, in bytes"),
     "container_memory_rss": (cri.GAUGE, (), "Bytes of anonymous memory"),
     "container_memory_swap": (cri.GAUGE, (), "Bytes of swap"),
     "container_memory_usage_bytes": (cri.GAUGE, (), "Memory in use, in bytes, page cache included"),
-    "container_memory_working_set_bytes": (cri.GAUGE, (), "Memory in use less what can be dropped, in bytes"),
+    "container_memory_working_set_bytes": (cri.GAUGE, (), "Working set, in bytes"),
     "container_network_receive_bytes_total": (cri.COUNTER, ("interface",), "Bytes received"),
     "container_network_receive_errors_total": (cri.COUNTER, ("interface",), "Errors while receiving"),
     "container_network_receive_packets_dropped_total": (cri.COUNTER, ("interface",), "Received packets dropped"),
@@ -57,24 +57,24 @@ TABLE: dict[str, tuple[int, tuple[str, ...], str]] = {
     "container_network_transmit_errors_total": (cri.COUNTER, ("interface",), "Errors while sending"),
     "container_network_transmit_packets_dropped_total": (cri.COUNTER, ("interface",), "Sent packets dropped"),
     "container_network_transmit_packets_total": (cri.COUNTER, ("interface",), "Packets sent"),
-    "container_oom_events_total": (cri.COUNTER, (), "Processes killed for want of memory"),
-    "container_pressure_cpu_stalled_seconds_total": (cri.COUNTER, (), "Time all waited for a processor"),
-    "container_pressure_cpu_waiting_seconds_total": (cri.COUNTER, (), "Time some waited for a processor"),
-    "container_pressure_io_stalled_seconds_total": (cri.COUNTER, (), "Time all waited for input or output"),
-    "container_pressure_io_waiting_seconds_total": (cri.COUNTER, (), "Time some waited for input or output"),
-    "container_pressure_memory_stalled_seconds_total": (cri.COUNTER, (), "Time all waited for memory"),
-    "container_pressure_memory_waiting_seconds_total": (cri.COUNTER, (), "Time some waited for memory"),
+    "container_oom_events_total": (cri.COUNTER, (), "Processes killed by the OOM killer"),
+    "container_pressure_cpu_stalled_seconds_total": (cri.COUNTER, (), "Time all tasks waited for CPU"),
+    "container_pressure_cpu_waiting_seconds_total": (cri.COUNTER, (), "Time some tasks waited for CPU"),
+    "container_pressure_io_stalled_seconds_total": (cri.COUNTER, (), "Time all tasks waited for I/O"),
+    "container_pressure_io_waiting_seconds_total": (cri.COUNTER, (), "Time some tasks waited for I/O"),
+    "container_pressure_memory_stalled_seconds_total": (cri.COUNTER, (), "Time all tasks waited for memory"),
+    "container_pressure_memory_waiting_seconds_total": (cri.COUNTER, (), "Time some tasks waited for memory"),
     "container_processes": (cri.GAUGE, (), "Processes"),
     "container_sockets": (cri.GAUGE, (), "Open sockets"),
-    "container_spec_cpu_period": (cri.GAUGE, (), "Processor period, in microseconds"),
-    "container_spec_cpu_quota": (cri.GAUGE, (), "Processor quota, in microseconds per period"),
-    "container_spec_cpu_shares": (cri.GAUGE, (), "Processor shares"),
+    "container_spec_cpu_period": (cri.GAUGE, (), "CPU period, in microseconds"),
+    "container_spec_cpu_quota": (cri.GAUGE, (), "CPU quota, in microseconds per period"),
+    "container_spec_cpu_shares": (cri.GAUGE, (), "CPU shares"),
     "container_spec_memory_limit_bytes": (cri.GAUGE, (), "Memory limit, in bytes; 0 for none"),
     "container_spec_memory_swap_limit_bytes": (cri.GAUGE, (), "Memory and swap limit, in bytes; 0 for none"),
-    "container_start_time_seconds": (cri.GAUGE, (), "When it started, in seconds since the epoch"),
+    "container_start_time_seconds": (cri.GAUGE, (), "Start time, in seconds since the epoch"),
     "container_threads": (cri.GAUGE, (), "Threads"),
-    "container_threads_max": (cri.GAUGE, (), "The most threads it may have; 0 for no limit"),
-    "container_ulimits_soft": (cri.GAUGE, ("ulimit",), "Soft limits of its first process"),
+    "container_threads_max": (cri.GAUGE, (), "Maximum number of threads; 0 for no limit"),
+    "container_ulimits_soft": (cri.GAUGE, ("ulimit",), "Soft limits of the container's first process"),
 }
 """By name: type, label keys in addition to LABELS, help."""
 
@@ -110,51 +110,51 @@ NETWORK = (
 def descriptors() -> list[cri.MetricDescriptor]:
     """All metrics that a pod or container may have. Pure."""
     return [
-        cri.MetricDescriptor(name=name, help=text, label_keys=(*LABELS, *more))
-        for name, (_, more, text) in TABLE.items()
+        cri.MetricDescriptor(name=name, help=text, label_keys=(*LABELS, *extra_labels))
+        for name, (_, extra_labels, text) in TABLE.items()
     ]
 
 
 class Metrics:
     """Reads the metrics of cgroups, processes, writable layers and network devices."""
 
-    def __init__(self, world: World, layers: Layers) -> None:
-        self._world = world
+    def __init__(self, runtime: World, layers: Layers) -> None:
+        self._runtime = runtime
         self._layers = layers
 
     async def sandbox(self, sandbox: Sandbox) -> cri.PodSandboxMetrics:
         """The metrics of the pod's network and of its running containers."""
         record, meta = sandbox.record, sandbox.record.message.metadata
-        answer = cri.PodSandboxMetrics(pod_sandbox_id=record.id)
+        response = cri.PodSandboxMetrics(pod_sandbox_id=record.id)
         labels = ("", record.id, "", "", meta.namespace, meta.name)
         if sandbox.supervisor and not record.host_network:
-            answer.metrics.extend(_messages(network_rows(_lines(f"/proc/{sandbox.supervisor.pid}/net/dev")), labels))
-        for container in self._world.containers_of(record.id):
+            response.metrics.extend(_messages(network_rows(_lines(f"/proc/{sandbox.supervisor.pid}/net/dev")), labels))
+        for container in self._runtime.containers_of(record.id):
             if container.record.status.state == "running":
                 await self._layers.look(container)
                 rows = await asyncio.to_thread(self._rows_now, container)
                 config = container.record.message
                 own = (config.metadata.name, container.record.id, config.image.image, container.record.id)
-                metrics = answer.container_metrics.add(container_id=container.record.id)
+                metrics = response.container_metrics.add(container_id=container.record.id)
                 metrics.metrics.extend(_messages(rows, (*own, meta.namespace, meta.name)))
-        return answer
+        return response
 
     def _rows_now(self, container: Container) -> list[Row]:
         return list(self._rows(container))
 
     def _rows(self, container: Container) -> Iterator[Row]:
         cgroup = container.record.cgroup
-        counters = self._world.cgroups.counters(cgroup)
+        counters = self._runtime.cgroups.counters(cgroup)
         for name, (key, divisor) in COUNTERS.items():
             yield name, counters.get(key, 0) // divisor, ()
-        pids = self._world.cgroups.pids(cgroup)
-        yield from usage_rows(self._world.cgroups.usage(cgroup) or Usage())
+        pids = self._runtime.cgroups.pids(cgroup)
+        yield from usage_rows(self._runtime.cgroups.usage(cgroup) or Usage())
         yield from _process_rows(container.record.status.pid, pids)
-        yield from _disk_rows(self._world.container_home(container.record.id), container.layer)
+        yield from _disk_rows(self._runtime.container_home(container.record.id), container.layer)
         yield from spec_rows(cri.LinuxContainerResources.FromString(container.record.resources))
         yield "container_start_time_seconds", container.record.status.started_at // SECOND_NS, ()
         yield "container_last_seen", int(time.time()), ()
-        directory = self._world.cgroups.join(cgroup).directory
+        directory = self._runtime.cgroups.join(cgroup).directory
         for resource in ("cpu", "io", "memory") if directory else ():
             yield from pressure_rows(resource, _lines(f"{directory}/{resource}.pressure"))
 
@@ -164,10 +164,10 @@ def _messages(rows: "list[Row] | Iterator[Row]", labels: tuple[str, ...]) -> lis
         cri.Metric(
             name=name,
             metric_type=TABLE[name][0],  # type: ignore[arg-type]
-            label_values=(*labels, *more),
+            label_values=(*labels, *extra_labels),
             value=cri.UInt64Value(value=value),
         )
-        for name, value, more in rows
+        for name, value, extra_labels in rows
     ]
 
 
@@ -238,13 +238,13 @@ def _open_files(pids: list[int]) -> Iterator[str]:
 
 
 def _disk_rows(home: Path, layer: tuple[int, int, int] | None) -> Iterator[Row]:
-    whole = os.statvfs(home)
+    filesystem = os.statvfs(home)
     device = (str(home.stat().st_dev),)
     if layer is not None:
         yield "container_fs_usage_bytes", layer[1], device
-    yield "container_fs_limit_bytes", whole.f_blocks * whole.f_frsize, device
-    yield "container_fs_inodes_total", whole.f_files, device
-    yield "container_fs_inodes_free", whole.f_ffree, device
+    yield "container_fs_limit_bytes", filesystem.f_blocks * filesystem.f_frsize, device
+    yield "container_fs_inodes_total", filesystem.f_files, device
+    yield "container_fs_inodes_free", filesystem.f_ffree, device
 
 
 def _lines(path: str) -> list[str]:

@@ -39,7 +39,7 @@ class SandboxRecord:
     host_network: bool
     ips: tuple[str, ...] = ()
     aftercare: tuple[str, ...] = ()
-    """The program to call when one of its containers has ended: see ``aftercare.py``."""
+    """The program to run when one of its containers has exited: see ``aftercare.py``."""
 
     @property
     def message(self) -> cri.PodSandboxConfig:
@@ -97,7 +97,7 @@ Record = SandboxRecord | ContainerRecord
 
 
 def encode(record: Record) -> bytes:
-    """The record as JSON, bytes as base64. Leaves out a container's status, which its supervisor keeps in a file."""
+    """The record as JSON, bytes as base64. Omits a container's status, which its supervisor keeps in a file."""
     row = {name: value for name, value in vars(record).items() if name != "status"}
     return json.dumps(row, default=lambda value: base64.b64encode(value).decode()).encode()
 
@@ -194,10 +194,10 @@ def _load(directory: Path, decode: Callable[[bytes], T], unreadable: list[Path])
     return records
 
 
-def _sync(fd: int, directory: Path, also: Sequence[Callable[[], None]]) -> None:
-    """Run the functions ``also``, then make the new file durable and close it. Raises OSError."""
+def _sync(fd: int, directory: Path, callbacks: Sequence[Callable[[], None]]) -> None:
+    """Run the ``callbacks``, then make the new file durable and close it. Raises OSError."""
     try:
-        for work in also:
+        for work in callbacks:
             work()
         os.fsync(fd)
     finally:

@@ -1,4 +1,4 @@
-"""Changes the resources of existing containers and of pods, as clients and plugins ask."""
+"""Updates the resources of existing containers and pods, on request of clients and plugins."""
 
 import logging
 from dataclasses import replace
@@ -17,73 +17,73 @@ log = logging.getLogger(__name__)
 
 
 async def update_resources(
-    world: World, name: str, change: cri.LinuxContainerResources, ask_plugins: bool = True
+    runtime: World, name: str, change: cri.LinuxContainerResources, ask_plugins: bool = True
 ) -> None:
     """Change limits, all or none; fields that are zero leave the limit as it is. Raises NotFound, WrongState,
     InvalidConfig, ResourcesRefused, PluginRefused."""
     validate_resources(change, "linux")
-    container = world.container(name)
+    container = runtime.container(name)
     async with container.lock:
         record = container.record
         if record.status.state == "exited":
             lifecycle.require_running(record)
         if ask_plugins:
-            await world.hooks.update_container(record, change)
+            await runtime.hooks.update_container(record, change)
         old = cri.LinuxContainerResources.FromString(record.resources)
         merged = spec.merged_resources(old, change)
         try:
             # Apply all limits again, since some cgroup files depend on two fields, such as memory and swap.
-            world.cgroups.apply(record.cgroup, spec.limits_of(merged))
+            runtime.cgroups.apply(record.cgroup, spec.limits_of(merged))
         except CgroupError as err:
             raise ResourcesRefused(f'container "{record.id[:13]}": {err}') from err
-        await _join_new_cgroups(world, container)
+        await _join_new_cgroups(runtime, container)
         if change.oom_score_adj:
-            await _set_oom_score(world, record, change.oom_score_adj)
+            await _set_oom_score(runtime, record, change.oom_score_adj)
         container.record = replace(container.record, resources=merged.SerializeToString())
-        await world.records.save(container.record)
-    world.hooks.updated(container.record)
+        await runtime.records.save(container.record)
+    runtime.hooks.updated(container.record)
 
 
-def limit_pod(world: World, name: str, resources: cri.LinuxContainerResources) -> None:
+def limit_pod(runtime: World, name: str, resources: cri.LinuxContainerResources) -> None:
     """Limit the cgroup parent of a sandbox. Raises NotFound, WrongState, InvalidConfig, ResourcesRefused."""
-    record = world.sandbox(name).record
+    record = runtime.sandbox(name).record
     lifecycle.require_ready(record)
     parent = record.message.linux.cgroup_parent.strip("/")
     if not parent:  # the default parent is shared with other pods
         raise InvalidConfig("pod_sandbox_id", "the sandbox has no cgroup parent of its own")
-    if not world.containers_of(record.id):  # an empty parent may be removed at any time
+    if not runtime.containers_of(record.id):  # an empty parent may be removed at any time
         raise InvalidConfig("pod_sandbox_id", "the sandbox has no container")
     try:
-        world.cgroups.apply(f"/{parent}", spec.limits_of(resources))
+        runtime.cgroups.apply(f"/{parent}", spec.limits_of(resources))
     except CgroupError as err:
         raise ResourcesRefused(f'pod sandbox "{record.id[:13]}": {err}') from err
 
 
-async def _join_new_cgroups(world: World, container: Container) -> None:
+async def _join_new_cgroups(runtime: World, container: Container) -> None:
     """If a new limit needed a cgroup in another v1 hierarchy, add it to the spec: later processes join it, too."""
     record = container.record
-    home = world.container_home(record.id)
-    document, tasks = read_spec(home), list(world.cgroups.join(record.cgroup).tasks)
+    home = runtime.container_home(record.id)
+    document, tasks = read_spec(home), list(runtime.cgroups.join(record.cgroup).tasks)
     if document is None or document["cgroup"]["tasks"] == tasks:
         return
     document["cgroup"]["tasks"] = tasks
     write_spec(home, document)
     if record.status.state == "created":
-        await world.sandbox(record.sandbox_id).require_supervisor().request("forget", container=record.id)
+        await runtime.sandbox(record.sandbox_id).require_supervisor().request("forget", container=record.id)
 
 
-async def _set_oom_score(world: World, record: ContainerRecord, adjustment: int) -> None:
+async def _set_oom_score(runtime: World, record: ContainerRecord, adjustment: int) -> None:
     """Set the first process's oom_score_adj, now or for its start. If the kernel refuses a lower value, the old one
     stays."""
     if record.status.state == "created":
-        home = world.container_home(record.id)
+        home = runtime.container_home(record.id)
         if (document := read_spec(home)) is not None:
             document["oom_score_adj"] = adjustment
             write_spec(home, document)
-        supervisor = world.sandbox(record.sandbox_id).require_supervisor()
-        await supervisor.request("forget", container=record.id)  # end the process that has the old value
+        supervisor = runtime.sandbox(record.sandbox_id).require_supervisor()
+        await supervisor.request("forget", container=record.id)  # discard the process that has the old value
         return
     try:
         Path(f"/proc/{record.status.pid}/oom_score_adj").write_text(str(adjustment))
     except OSError as err:
-        log.warning("oom_score_adj stays as it is", extra={"container": record.id[:13], "cause": str(err)})
+        log.warning("cannot change oom_score_adj", extra={"container": record.id[:13], "cause": str(err)})

@@ -34,7 +34,7 @@ from protos.cri import runtime_pb2 as cri
 log = logging.getLogger(__name__)
 
 HANDLERS: Collection[str] = ("", "knarr", "runc")
-"""Names of our only runtime; RuntimeClasses that were written for other clusters mostly name runc."""
+"""Names of the only runtime handler; RuntimeClasses that were written for other clusters mostly name runc."""
 SHM_BYTES = 64 << 20
 KILLED = 137
 """The exit code of commands that were killed with their pod."""
@@ -43,107 +43,107 @@ KILLED = 137
 class Sandboxes:
     """Operations on sandboxes. Each either completes or leaves nothing behind, even if it is cancelled."""
 
-    def __init__(self, world: World, containers: Containers) -> None:
-        self._world = world
+    def __init__(self, runtime: World, containers: Containers) -> None:
+        self._runtime = runtime
         self._containers = containers
-        self._ahead = Ahead(self._begin, self._unmake)
+        self._pool = Ahead(self._precreate, self._roll_back)
 
     async def aclose(self) -> None:
         """Remove the pre-created sandboxes that no pod has taken. Pods keep running."""
-        await self._ahead.aclose()
+        await self._pool.aclose()
 
     async def run(self, config: cri.PodSandboxConfig, handler: str, aftercare: tuple[str, ...] = ()) -> str:
-        """Create and start a sandbox; returns its id. ``aftercare``: the program to call when a container has ended.
+        """Create and start a sandbox; returns its id. ``aftercare``: the program to run when a container has exited.
         Raises InvalidConfig, NameTaken, NetworkError, ShimFailed."""
         validate_sandbox(config, handler, HANDLERS)
         record = replace(_new_record(config, handler), aftercare=aftercare)
         name = sandbox_name(record)
-        if name in self._world.names:
+        if name in self._runtime.names:
             meta = config.metadata
             raise NameTaken(
-                f"pod sandbox {meta.namespace}/{meta.name} (uid {meta.uid}, attempt {meta.attempt}) exists already: "
-                f"remove it or raise the attempt"
+                f"pod sandbox {meta.namespace}/{meta.name} (uid {meta.uid}, attempt {meta.attempt}) already exists: "
+                f"remove it or increase the attempt"
             )
-        self._world.names.add(name)
+        self._runtime.names.add(name)
         sandbox: Sandbox | None = None
         try:
-            sandbox = await self._ahead.take(config) or Sandbox(record)
+            sandbox = await self._pool.take(config) or Sandbox(record)
             try:
                 await to_its_end(self._make(sandbox, record))
             except ShimFailed as err:
-                raise _refused_sysctl(err) from err
-            await self._world.hooks.run_pod(sandbox.record)
-            if sandbox.require_supervisor().connection.closed:  # from here on _on_supervisor_end handles it
+                raise _sysctl_error(err) from err
+            await self._runtime.hooks.run_pod(sandbox.record)
+            if sandbox.require_supervisor().connection.closed:  # from here on _on_supervisor_exit handles it
                 raise SupervisorGone
         except BaseException:
             try:
                 if sandbox is not None:
-                    await asyncio.shield(self._unmake(sandbox))
+                    await asyncio.shield(self._roll_back(sandbox))
             finally:
-                self._world.names.discard(name)
+                self._runtime.names.discard(name)
             raise
         record = sandbox.record
-        self._world.sandboxes[record.id] = sandbox
+        self._runtime.sandboxes[record.id] = sandbox
         for kind in (Kind.CREATED, Kind.STARTED):
-            self._world.events.publish(record.id, record.id, kind)
+            self._runtime.events.publish(record.id, record.id, kind)
         log.info("sandbox started", extra={"sandbox": record.id[:13], "pod": _full_name(config)})
         return record.id
 
     def prepare_next(self, container_name: str) -> None:
         """A container has started: pre-create the sandbox of the next pod, unless other pods or containers are being
         created, which need the CPU."""
-        world = self._world
-        container = world.containers.get(container_name)
-        sandbox = container and world.sandboxes.get(container.record.sandbox_id)
-        if sandbox and len(world.names) == len(world.sandboxes) + len(world.containers):
-            self._ahead.prepare(sandbox.record.message)
+        runtime = self._runtime
+        container = runtime.containers.get(container_name)
+        sandbox = container and runtime.sandboxes.get(container.record.sandbox_id)
+        if sandbox and len(runtime.names) == len(runtime.sandboxes) + len(runtime.containers):
+            self._pool.prepare(sandbox.record.message)
 
-    async def _begin(self, kind: cri.PodSandboxConfig) -> Sandbox:
+    async def _precreate(self, kind: cri.PodSandboxConfig) -> Sandbox:
         """Pre-create a sandbox for a later pod of this kind. If it raises ShimFailed, NetworkError or OSError, nothing
         is left of it."""
         sandbox = Sandbox(_new_record(kind, ""))
         try:
             await self._start_supervisor(sandbox, None)
-            if self._world.network.is_blind:
+            if self._runtime.network.is_blind:
                 await self._attach(sandbox)
         except BaseException:
-            await asyncio.shield(self._unmake(sandbox))
+            await asyncio.shield(self._roll_back(sandbox))
             raise
         return sandbox
 
-    async def _make(self, sandbox: Sandbox, wanted: SandboxRecord) -> None:
-        """Create the ``wanted`` sandbox, from a pre-created one if ``sandbox`` has a supervisor."""
-        record = sandbox.record = replace(wanted, id=sandbox.record.id, ips=sandbox.record.ips)
+    async def _make(self, sandbox: Sandbox, requested: SandboxRecord) -> None:
+        """Create the ``requested`` sandbox, from a pre-created one if ``sandbox`` has a supervisor."""
+        record = sandbox.record = replace(requested, id=sandbox.record.id, ips=sandbox.record.ips)
         config = record.message
-        joined = self._joined(config)
-        host = self._world.host_network
+        joined = self._network_donor(config)
+        host = self._runtime.host_network
         hostname = joined.message.hostname if joined else _hostname(record, config, host)
         if host and record.host_network:
-            await self._world.network.publish(record.id, config.port_mappings)
-        ahead = sandbox.supervisor
-        if ahead is None:
+            await self._runtime.network.publish(record.id, config.port_mappings)
+        precreated = sandbox.supervisor
+        if precreated is None:
             await self._start_supervisor(sandbox, hostname)
         if _has_own_address(record) and (not record.ips or config.port_mappings):  # pre-created without mappings
             await self._attach(sandbox)
         await self.protect(sandbox.record)
-        shared = self._world.sandbox_state(record.id) / SHARED
+        shared = self._runtime.sandbox_state(record.id) / SHARED
         _write_files(shared, sandbox.record, config, hostname, host)
         if joined:
             sandbox.record = replace(record, ips=joined.ips)
-            theirs = self._world.sandbox_state(joined.id) / SHARED
+            joined_shared = self._runtime.sandbox_state(joined.id) / SHARED
             for name in ("hosts", "resolv.conf"):
-                (shared / name).write_bytes((theirs / name).read_bytes())  # with their containers' changes
+                (shared / name).write_bytes((joined_shared / name).read_bytes())  # with their containers' changes
         config.hostname = hostname
         sandbox.record = replace(sandbox.record, config=config.SerializeToString())
-        durable = self._world.records.create(sandbox.record)
-        if ahead is not None:
-            await ahead.request("settle", **_settled(record, hostname, host))
+        durable = self._runtime.records.create(sandbox.record)
+        if precreated is not None:
+            await precreated.request("settle", **_settled(record, hostname, host))
         await durable
 
     async def set_network(self, name: str, is_attached: bool, mappings: Iterable[cri.PortMapping]) -> tuple[str, ...]:
         """Connect a ready sandbox to the pod network with these host ports, or disconnect it. Returns its addresses.
         Raises NotFound, WrongState, InvalidConfig, NetworkError."""
-        sandbox = self._world.sandbox(name)
+        sandbox = self._runtime.sandbox(name)
         async with sandbox.lock:
             before = sandbox.record
             lifecycle.require_ready(before)
@@ -156,9 +156,9 @@ class Sandboxes:
                 await self._attach(sandbox)
                 await self.protect(sandbox.record)
             if sandbox.record != before:
-                await self._world.records.save(sandbox.record)
+                await self._runtime.records.save(sandbox.record)
             if is_attached:
-                await self._world.network.publish(before.id, mappings)
+                await self._runtime.network.publish(before.id, mappings)
             return sandbox.record.ips
 
     async def _attach(self, sandbox: Sandbox) -> None:
@@ -172,24 +172,24 @@ class Sandboxes:
             config.annotations,
             dns if any(dns.values()) else {},
         )
-        netns = self._world.sandbox_state(record.id) / NETNS
-        network = await self._world.network.attach(record.id, netns, identity, config.port_mappings)
+        netns = self._runtime.sandbox_state(record.id) / NETNS
+        network = await self._runtime.network.attach(record.id, netns, identity, config.port_mappings)
         sandbox.record = replace(record, ips=tuple(network.ips))
 
     async def protect(self, record: SandboxRecord) -> None:
         """Close the unpublished ports of a Docker container to other hosts. Pods stay open. Raises NetworkError."""
         if record.ips and extensions.is_started_again(record.message) and _has_own_address(record):
-            await self._world.network.make_private(record.id)
+            await self._runtime.network.make_private(record.id)
 
-    def _joined(self, config: cri.PodSandboxConfig) -> SandboxRecord | None:
+    def _network_donor(self, config: cri.PodSandboxConfig) -> SandboxRecord | None:
         """The sandbox whose network this one shares, or None. Raises InvalidConfig, NotFound, WrongState."""
-        wanted = extensions.wanted_network(config)
-        if wanted in ("", "none"):
+        network = extensions.wanted_network(config)
+        if network in ("", "none"):
             return None
-        record = self._world.sandbox(wanted).record
+        record = self._runtime.sandbox(network).record
         lifecycle.require_ready(record)
         if record.host_network or has_user_namespace(record.message.linux.security_context.namespace_options):
-            text = "shares a network only with a pod that has one of its own, and no user namespace"
+            text = "can only join the network of a pod that has its own network and no user namespace"
             raise InvalidConfig(f'config.annotations["{extensions.NETWORK}"]', text)
         return record
 
@@ -197,40 +197,40 @@ class Sandboxes:
         """Fork the pod's supervisor; its namespaces exist on return. ``hostname`` None: the sandbox is pre-created, and
         the supervisor learns the pod's details later. Raises ShimFailed."""
         record = sandbox.record
-        state = self._world.sandbox_state(record.id)
+        state = self._runtime.sandbox_state(record.id)
         state.mkdir(parents=True, mode=0o700)
-        joined = self._joined(record.message)
-        netns = str(self._world.sandbox_state(joined.id) / NETNS) if joined else ""
-        host = self._world.host_network
+        joined = self._network_donor(record.message)
+        netns = str(self._runtime.sandbox_state(joined.id) / NETNS) if joined else ""
+        host = self._runtime.host_network
         rest = {"ahead": True} if hostname is None else _settled(record, hostname, host)
         pod = _shim_pod(record, state, netns, host) | rest
-        if donor := ipc_donor(self._world, record.message):
+        if donor := ipc_donor(self._runtime, record.message):
             lifecycle.require_ready(donor.record)
             pod["join_ipc"] = donor.require_supervisor().pid
-        sandbox.supervisor = await Supervisor.start(self._world.zygote, pod, state, *self.callbacks(sandbox))
+        sandbox.supervisor = await Supervisor.start(self._runtime.zygote, pod, state, *self.callbacks(sandbox))
 
     def callbacks(self, sandbox: Sandbox) -> tuple[Any, Any]:
-        """The callbacks for a connection to the sandbox's supervisor: for events, and for the end of the connection."""
+        """The callbacks for a connection to the sandbox's supervisor: for events, and for when it closes."""
         return (
-            functools.partial(on_event, self._world, sandbox),
-            functools.partial(self._on_supervisor_end, sandbox),
+            functools.partial(on_event, self._runtime, sandbox),
+            functools.partial(self._on_supervisor_exit, sandbox),
         )
 
-    def _on_supervisor_end(self, sandbox: Sandbox) -> None:
-        """Handle the end of a supervisor. If we asked it to quit, ``sandbox.supervisor`` is None already."""
-        if sandbox.supervisor is None or sandbox.record.id not in self._world.sandboxes:
-            self._ahead.discard_dead()
+    def _on_supervisor_exit(self, sandbox: Sandbox) -> None:
+        """Handle the exit of a supervisor. If it was asked to quit, ``sandbox.supervisor`` is already None."""
+        if sandbox.supervisor is None or sandbox.record.id not in self._runtime.sandboxes:
+            self._pool.discard_dead()
             return
         log.warning("supervisor died; stopping its pod", extra={"sandbox": sandbox.record.id[:13]})
         sandbox.supervisor = None
         sandbox.record = replace(sandbox.record, ready=False)
-        _end_execs(sandbox)
-        self._world.spawn(self._stop(sandbox))
+        _abort_execs(sandbox)
+        self._runtime.spawn(self._stop(sandbox))
 
     async def stop(self, name: str) -> None:
         """Kill the containers and remove network and namespaces; the sandbox is NOTREADY then. Ignores unknown ids."""
         try:
-            sandbox = self._world.sandbox(name)
+            sandbox = self._runtime.sandbox(name)
         except NotFound:
             return
         await asyncio.shield(self._stop(sandbox))
@@ -242,93 +242,93 @@ class Sandboxes:
                 await self.end(sandbox)
 
     async def end(self, sandbox: Sandbox) -> None:
-        """End a sandbox, whatever is left of it. The caller holds its lock. Idempotent.
+        """Stop a sandbox, whatever is left of it. The caller holds its lock. Idempotent.
 
-        The record with NOTREADY is saved while the rest goes on: if the daemon crashes, its next start ends the sandbox
-        again. Raises OSError, and NetworkError if the pod's network cannot be released.
+        The NOTREADY record is saved concurrently: if the daemon crashes, its next start stops the sandbox again. Raises
+        OSError, and NetworkError if the pod's network cannot be released.
         """
         record = sandbox.record = replace(sandbox.record, ready=False)
-        await together(self._end_containers(sandbox), self._detach(record), self._write_down(record))
-        await self._end_supervisor(sandbox)
-        _end_execs(sandbox)
-        await lose(self._world, record.id)  # those that the supervisor did not end
+        await together(self._stop_containers(sandbox), self._detach(record), self._save_stopped(record))
+        await self._stop_supervisor(sandbox)
+        _abort_execs(sandbox)
+        await lose(self._runtime, record.id)  # those that the supervisor did not stop
         sandbox.ended = True
-        self._world.events.publish(record.id, record.id, Kind.STOPPED)
+        self._runtime.events.publish(record.id, record.id, Kind.STOPPED)
         log.info("sandbox stopped", extra={"sandbox": record.id[:13]})
 
-    async def _end_containers(self, sandbox: Sandbox) -> None:
+    async def _stop_containers(self, sandbox: Sandbox) -> None:
         if sandbox.supervisor is not None:
             await sandbox.supervisor.end_containers()
-        await lose(self._world, sandbox.record.id)
-        await self._world.hooks.stop_pod(sandbox.record)
+        await lose(self._runtime, sandbox.record.id)
+        await self._runtime.hooks.stop_pod(sandbox.record)
 
-    async def _write_down(self, record: SandboxRecord) -> None:
+    async def _save_stopped(self, record: SandboxRecord) -> None:
         try:
-            await self._world.records.save(record)
-        except OSError as err:  # go on: a full disk must not keep a pod alive, and recovery finds no supervisor
-            log.warning("cannot save the end of a sandbox", extra={"sandbox": record.id[:13], "cause": str(err)})
+            await self._runtime.records.save(record)
+        except OSError as err:  # continue: a full disk must not keep a pod alive, and recovery finds no supervisor
+            log.warning("cannot save a stopped sandbox", extra={"sandbox": record.id[:13], "cause": str(err)})
 
     async def _detach(self, record: SandboxRecord) -> None:
-        """Release the pod's network. Call it before the supervisor ends and removes the network namespace."""
-        if _has_own_address(record) or (record.host_network and self._world.host_network):
-            netns = self._world.sandbox_state(record.id) / NETNS
-            await self._world.network.detach(record.id, netns if netns.exists() else None)
+        """Release the pod's network. Call it before the supervisor exits and removes the network namespace."""
+        if _has_own_address(record) or (record.host_network and self._runtime.host_network):
+            netns = self._runtime.sandbox_state(record.id) / NETNS
+            await self._runtime.network.detach(record.id, netns if netns.exists() else None)
 
-    async def _end_supervisor(self, sandbox: Sandbox) -> None:
+    async def _stop_supervisor(self, sandbox: Sandbox) -> None:
         supervisor, sandbox.supervisor = sandbox.supervisor, None
         if supervisor is not None:
             await supervisor.quit()
-        unmount(self._world.sandbox_state(sandbox.record.id))
+        unmount(self._runtime.sandbox_state(sandbox.record.id))
 
-    async def _unmake(self, sandbox: Sandbox) -> None:
+    async def _roll_back(self, sandbox: Sandbox) -> None:
         """Remove a sandbox that was never announced."""
         try:
             await self._detach(sandbox.record)
         except NetworkError as err:  # the network tries again at the next start
             log.warning("cannot release a pod's network", extra={"sandbox": sandbox.record.id[:13], "cause": str(err)})
-        await self._end_supervisor(sandbox)
-        await self._world.records.delete(sandbox.record)
-        await self.discard_leftover(self._world.sandbox_state(sandbox.record.id))  # if cancelled in the fork
+        await self._stop_supervisor(sandbox)
+        await self._runtime.records.delete(sandbox.record)
+        await self.discard_leftover(self._runtime.sandbox_state(sandbox.record.id))  # if cancelled in the fork
 
     async def remove(self, name: str) -> None:
         """Stop the sandbox if needed, then remove its containers and the sandbox itself. Ignores unknown ids."""
         try:
-            sandbox = self._world.sandbox(name)
+            sandbox = self._runtime.sandbox(name)
         except NotFound:
             return
         await asyncio.shield(self._remove(sandbox))
 
     async def _remove(self, sandbox: Sandbox) -> None:
         async with sandbox.lock:
-            if sandbox.record.id in self._world.sandboxes:
+            if sandbox.record.id in self._runtime.sandboxes:
                 if not sandbox.ended:
                     await self.end(sandbox)
                 await self._forget(sandbox)
 
     async def _forget(self, sandbox: Sandbox) -> None:
         record = sandbox.record
-        containers = self._world.containers_of(record.id)
+        containers = self._runtime.containers_of(record.id)
         await together(*(self._containers.clear(container) for container in containers))
-        self._world.ancestors.sweep_later()
-        await self._world.erase(record, *(container.record for container in containers))
+        self._runtime.ancestors.sweep_later()
+        await self._runtime.erase(record, *(container.record for container in containers))
         for container in containers:
             self._containers.forget(container)
-        del self._world.sandboxes[record.id]
-        self._world.names.discard(sandbox_name(record))
-        self._world.events.publish(record.id, record.id, Kind.DELETED)
-        await self._world.hooks.remove_pod(record)
+        del self._runtime.sandboxes[record.id]
+        self._runtime.names.discard(sandbox_name(record))
+        self._runtime.events.publish(record.id, record.id, Kind.DELETED)
+        await self._runtime.hooks.remove_pod(record)
 
     async def update_resources(
         self, name: str, overhead: cri.LinuxContainerResources, resources: cri.LinuxContainerResources
     ) -> None:
         """Store the resource limits of the pod as a whole in its record. Raises NotFound."""
-        sandbox = self._world.sandbox(name)
+        sandbox = self._runtime.sandbox(name)
         async with sandbox.lock:
             config = sandbox.record.message
             config.linux.overhead.CopyFrom(overhead)
             config.linux.resources.CopyFrom(resources)
             sandbox.record = replace(sandbox.record, config=config.SerializeToString())
-            await self._world.records.save(sandbox.record)
+            await self._runtime.records.save(sandbox.record)
 
     # --- after a restart
 
@@ -342,8 +342,8 @@ class Sandboxes:
         remove_tree(state)
 
 
-def _end_execs(sandbox: Sandbox) -> None:
-    """End all waits for the pod's commands with the exit code of SIGKILL."""
+def _abort_execs(sandbox: Sandbox) -> None:
+    """Complete all waits for the pod's commands with the exit code of SIGKILL."""
     for waiting in sandbox.execs.values():
         if not waiting.done():
             waiting.set_result(KILLED)
@@ -377,13 +377,13 @@ def _hostname(record: SandboxRecord, config: cri.PodSandboxConfig, host: HostNet
 
 
 def _shares_uts(config: cri.PodSandboxConfig, host: HostNetwork | None) -> bool:
-    """Whether the pod is in the machine's UTS namespace. A node with its own host network has another host name."""
+    """Whether the pod is in the host's UTS namespace. A node with its own host network has another host name."""
     return host is None and extensions.has_nodes_name(config)
 
 
 def _has_own_address(record: SandboxRecord) -> bool:
-    wanted = extensions.wanted_network(record.message)
-    return not record.host_network and (not wanted or (wanted == "none" and bool(record.ips)))
+    network = extensions.wanted_network(record.message)
+    return not record.host_network and (not network or (network == "none" and bool(record.ips)))
 
 
 def _shim_pod(record: SandboxRecord, state: Path, joined_netns: str, host: HostNetwork | None) -> dict[str, Any]:
@@ -409,10 +409,10 @@ def _settled(record: SandboxRecord, hostname: str, host: HostNetwork | None) -> 
     return {"id": record.id, "hostname": own_name, "sysctls": dict(record.message.linux.sysctls)}
 
 
-def _refused_sysctl(err: ShimFailed) -> ShimFailed | InvalidConfig:
+def _sysctl_error(err: ShimFailed) -> ShimFailed | InvalidConfig:
     """The error to raise for a failed sandbox: InvalidConfig if the kernel refused a sysctl, else ``err``."""
     _, separator, name = err.step.partition("set sysctl ")
-    return InvalidConfig(f'config.linux.sysctls["{name}"]', f"the kernel refuses it: {err.text}") if separator else err
+    return InvalidConfig(f'config.linux.sysctls["{name}"]', f"rejected by the kernel: {err.text}") if separator else err
 
 
 def _write_files(
@@ -423,9 +423,9 @@ def _write_files(
     if hosts and host:
         hosts = f"{hosts.rstrip()}\n{host.address}\t{host.hostname}\n"
     files.write(shared / "hosts", hosts or files.hosts(record.ips, hostname))
-    is_given = config.HasField("dns_config")
-    is_on_machine = record.host_network and host is None
-    resolv = files.resolv_conf(config.dns_config) if is_given else files.node_resolv_conf(is_on_machine)
+    has_dns_config = config.HasField("dns_config")
+    is_on_host = record.host_network and host is None
+    resolv = files.resolv_conf(config.dns_config) if has_dns_config else files.node_resolv_conf(is_on_host)
     files.write(shared / "resolv.conf", resolv)
 
 

@@ -1,4 +1,4 @@
-"""Copies layers for a pod with a user namespace, where the kernel refuses id-mapped mounts: on a node without root.
+"""Copies layers for a pod with a user namespace on a rootless node, where the kernel refuses id-mapped mounts.
 
 The copy's files belong to the pod's ids. Layers do not change, so paths are safe here.
 """
@@ -23,17 +23,17 @@ def shifted(layers: Sequence[Path], target: Path, ids: UserNamespace) -> list[Pa
 
 def _copy(source: Path, target: Path, ids: UserNamespace, linked: dict[int, Path]) -> None:
     """Copy a file or a tree. ``linked`` has the first copy of each inode that has several names."""
-    about = source.lstat()
-    if stat.S_ISDIR(about.st_mode):
+    info = source.lstat()
+    if stat.S_ISDIR(info.st_mode):
         target.mkdir()
         for child in source.iterdir():
             _copy(child, target / child.name, ids, linked)
-    elif about.st_nlink > 1 and linked.setdefault(about.st_ino, target) != target:
-        return os.link(linked[about.st_ino], target, follow_symlinks=False)
-    elif stat.S_ISREG(about.st_mode) or stat.S_ISLNK(about.st_mode):
+    elif info.st_nlink > 1 and linked.setdefault(info.st_ino, target) != target:
+        return os.link(linked[info.st_ino], target, follow_symlinks=False)
+    elif stat.S_ISREG(info.st_mode) or stat.S_ISLNK(info.st_mode):
         shutil.copyfile(source, target, follow_symlinks=False)
     else:
-        os.mknod(target, about.st_mode, about.st_rdev)
-    uid, gid = min(about.st_uid, ids["uids"] - 1), min(about.st_gid, ids["gids"] - 1)
+        os.mknod(target, info.st_mode, info.st_rdev)
+    uid, gid = min(info.st_uid, ids["uids"] - 1), min(info.st_gid, ids["gids"] - 1)
     os.lchown(target, ids["uid"] + uid, ids["gid"] + gid)
     shutil.copystat(source, target, follow_symlinks=False)  # after chown, which clears setuid bits and capabilities

@@ -19,7 +19,7 @@ def number_of(name: str) -> int:
             return getattr(signal, base[:-1]) + sign * int(text.removeprefix(base))
     number = _ALIASES.get(text) or getattr(signal, text, None)
     if not isinstance(number, int) or text.startswith("SIG_"):
-        raise InvalidConfig("stop_signal", f'there is no signal "{name}"')
+        raise InvalidConfig("stop_signal", f'unknown signal "{name}"')
     return int(number)
 
 

@@ -1,6 +1,6 @@
-"""Translates CRI's messages to the spec that the shim executes. Pure, except that it looks at host paths and devices.
+"""Translates CRI messages to the spec that the shim executes. Pure, except that it checks host paths and devices.
 
-``shim/spec.py`` says what each field of the result does.
+``shim/spec.py`` documents each field of the result.
 """
 
 import errno
@@ -75,16 +75,16 @@ def build(
     sandbox: cri.PodSandboxConfig,
     image: ImageConfig,
     user: User,
-    places: Places,
+    paths: Places,
     machine: str,
     available: int,
 ) -> Spec:
-    """The shim's spec. Its field ``cgroup`` is empty: set it once the cgroup exists (:func:`joining`).
+    """The shim's spec. Its field ``cgroup`` is empty: set it once the cgroup exists (:func:`cgroup_spec`).
     ``available``: mask of the capabilities that this host can grant. Raises InvalidConfig."""
     security = config.linux.security_context
     options = sandbox.linux.security_context.namespace_options
     resources = config.linux.resources
-    # A request without paths wants none masked (procMount: Unmasked). That is safe only in a user namespace.
+    # A request without paths means no masking (procMount: Unmasked). That is safe only in a user namespace.
     bare = has_user_namespace(options)
     return {
         "container": name,
@@ -93,15 +93,15 @@ def build(
         "oom_score_adj": resources.oom_score_adj if config.linux.HasField("resources") else None,
         "privileged": security.privileged,
         "cgroupns": extensions.cgroup_namespace(config, sandbox),
-        "lower": [str(path) for path in places.lower],
-        "upper": f"{places.container}/upper",
-        "work": f"{places.container}/work",
-        "mounts": _mounts(config, places, security.readonly_rootfs, extensions.submounts(config, sandbox)),
+        "lower": [str(path) for path in paths.lower],
+        "upper": f"{paths.container}/upper",
+        "work": f"{paths.container}/work",
+        "mounts": _mounts(config, paths, security.readonly_rootfs, extensions.submounts(config, sandbox)),
         "volumes": [os.path.normpath("/" + path.lstrip("/")) for path in image.volumes],
         "devices": _device_nodes(config),
         "userns": user_namespace(options),
-        "shm": os.path.realpath("/dev/shm") if options.ipc == cri.NODE else f"{places.shared}/shm",
-        "cgroup_mounts": list(places.cgroup_mounts),
+        "shm": os.path.realpath("/dev/shm") if options.ipc == cri.NODE else f"{paths.shared}/shm",
+        "cgroup_mounts": list(paths.cgroup_mounts),
         "masked": [] if security.privileged else list(security.masked_paths or (() if bare else MASKED)),
         "readonly": [] if security.privileged else list(security.readonly_paths or (() if bare else READONLY)),
         "readonly_rootfs": security.readonly_rootfs,
@@ -110,7 +110,7 @@ def build(
         "stdin": config.stdin,
         "stdin_once": config.stdin_once,
         "init": extensions.wants_init(config.annotations, machine),
-        "log_path": places.log,
+        "log_path": paths.log,
         "log_limits": extensions.log_limits(config.annotations),
         "log_exact": config.annotations.get(extensions.EXACT_LOG) == "true",
         "cgroup": {"tasks": [], "directory": "", "oom_file": ""},
@@ -138,7 +138,7 @@ def command_of(config: cri.ContainerConfig, image: ImageConfig) -> list[str]:
     args = config.args or image.cmd or ()
     command = [*(image.entrypoint or ()), *args]
     if not command:
-        raise InvalidConfig("config.command", "neither the container nor its image says what to run")
+        raise InvalidConfig("config.command", "no command specified by the container or its image")
     return command
 
 
@@ -178,11 +178,11 @@ def _process(
     available: int,
 ) -> Process:
     security = config.linux.security_context
-    given = security.capabilities
+    requested = security.capabilities
     field = f"{SECURITY}.capabilities"
-    names = capabilities.effective(given.add_capabilities, given.drop_capabilities, field)
+    names = capabilities.effective(requested.add_capabilities, requested.drop_capabilities, field)
     names = capabilities.ALL if security.privileged else names
-    ambient = capabilities.parse(given.add_ambient_capabilities, f"{field}.add_ambient_capabilities")
+    ambient = capabilities.parse(requested.add_ambient_capabilities, f"{field}.add_ambient_capabilities")
     held = capabilities.mask(names | ambient) & available
     raised = capabilities.mask(ambient) & available
     unset = extensions.trusted(sandbox, config.annotations, extensions.UNSET_ENV).split("=")
@@ -240,17 +240,17 @@ def _pid_mode(options: cri.NamespaceOption, pod: cri.NamespaceOption) -> PidMode
 
 
 def _mounts(
-    config: cri.ContainerConfig, places: Places, readonly_root: bool, submounts: Mapping[str, str]
+    config: cri.ContainerConfig, paths: Places, readonly_root: bool, submounts: Mapping[str, str]
 ) -> list[Mount]:
-    given = [
-        _image_mount(mount, index, places)
+    requested = [
+        _image_mount(mount, index, paths)
         if mount.image.image
         else _mount(mount, index, submounts.get(mount.container_path, ""))
         for index, mount in enumerate(config.mounts)
     ]
-    taken = {mount["target"].rstrip("/") for mount in given}
-    rows = [_row(f"{places.shared}/{f}", f"/etc/{f}", readonly_root) for f in ("hostname", "hosts", "resolv.conf")]
-    return [mount for mount in rows if mount["target"] not in taken] + given
+    taken = {mount["target"].rstrip("/") for mount in requested}
+    rows = [_row(f"{paths.shared}/{f}", f"/etc/{f}", readonly_root) for f in ("hostname", "hosts", "resolv.conf")]
+    return [mount for mount in rows if mount["target"] not in taken] + requested
 
 
 def _row(source: str, target: str, readonly: bool) -> Mount:
@@ -262,13 +262,13 @@ def _row(source: str, target: str, readonly: bool) -> Mount:
     }
 
 
-def _image_mount(mount: cri.Mount, index: int, places: Places) -> Mount:
+def _image_mount(mount: cri.Mount, index: int, paths: Places) -> Mount:
     """A mount whose source is an image: its layers, and the sub-path in them. Raises InvalidConfig."""
-    layers = places.volumes[mount.image.image_ref]
+    layers = paths.volumes[mount.image.image_ref]
     if mount.image_sub_path and not exists_in_layers(layers, mount.image_sub_path):
         text = f'"{mount.image.image}" has no "{mount.image_sub_path}"'
         raise InvalidConfig(f"config.mounts[{index}].image_sub_path", text)
-    place = str((places.container / "volume").resolve())
+    place = str((paths.container / "volume").resolve())
     row = _row(place, os.path.normpath("/" + mount.container_path.lstrip("/")), True)
     return {**row, "lower": [str(layer) for layer in layers], "sub_path": mount.image_sub_path or "."}
 
@@ -281,8 +281,8 @@ def _mount(mount: cri.Mount, index: int, submounts: str) -> Mount:
         raise InvalidConfig(f"config.mounts[{index}].host_path", text) from err
     if mount.propagation == cri.PROPAGATION_BIDIRECTIONAL and (point := private_mount(source)):
         text = (
-            f'mounts of the container could not reach this node, since {source} is on "{point}", which is no shared '
-            f"mount: run 'mount --make-shared {point}' on the node, as systemd does when it starts"
+            f'mounts of the container cannot propagate to this node, since {source} is on "{point}", which is not a '
+            f"shared mount: run 'mount --make-shared {point}' on the node, as systemd does at boot"
         )
         raise InvalidConfig(f"config.mounts[{index}].propagation", text)
     target = os.path.normpath("/" + mount.container_path.lstrip("/"))
@@ -306,7 +306,7 @@ def private_mount(path: Path) -> str:
     for line in Path("/proc/self/mountinfo").read_text(errors="surrogateescape").splitlines():
         fields = line.split()
         if fields[0] == fdinfo["mnt_id"].strip():
-            return "" if any(each.startswith("shared:") for each in fields[6 : fields.index("-")]) else fields[4]
+            return "" if any(field.startswith("shared:") for field in fields[6 : fields.index("-")]) else fields[4]
     return ""
 
 
@@ -318,12 +318,14 @@ def _device_nodes(config: cri.ContainerConfig) -> list[Device]:
     for index, device in enumerate(config.devices):
         host, inside = Path(device.host_path), os.path.normpath(device.container_path or device.host_path)
         if not inside.startswith("/dev/"):
-            raise InvalidConfig(f"config.devices[{index}].container_path", "must lie below /dev")
+            raise InvalidConfig(f"config.devices[{index}].container_path", "must be under /dev")
         paths = _devices_below(host) if host.is_dir() else [host]
         try:
             nodes += [_node(path, os.path.normpath(inside[5:] / path.relative_to(host))) for path in paths]
         except (OSError, ValueError) as err:
-            raise InvalidConfig(f"config.devices[{index}].host_path", f'"{host}" is no device: {reason(err)}') from err
+            raise InvalidConfig(
+                f"config.devices[{index}].host_path", f'"{host}" is not a device: {reason(err)}'
+            ) from err
     return nodes
 
 
@@ -357,7 +359,7 @@ def limits_of(resources: cri.LinuxContainerResources) -> Limits:
     limit is used for that too, so that no container exceeds it by swapping. Raises InvalidConfig."""
     for name in resources.unified:
         if not _CGROUP_FILE.fullmatch(name):
-            raise InvalidConfig(f'linux.resources.unified["{name}"]', "is no file of a cgroup v2 controller")
+            raise InvalidConfig(f'linux.resources.unified["{name}"]', "is not a cgroup v2 controller file")
     return Limits(
         cpu_shares=resources.cpu_shares,
         cpu_period_us=resources.cpu_period,
@@ -388,12 +390,12 @@ def refused_limit(err: CgroupError) -> CgroupError | InvalidConfig:
     """The error to raise for a failed cgroup: InvalidConfig with the field that the kernel refused, else ``err``."""
     file = Path(err.filename or "").name
     if file.startswith("hugetlb.") and err.errno == errno.ENOENT:
-        text = f"this node has no huge pages of {file.split('.')[1]}, but those of /sys/kernel/mm/hugepages"
+        text = f"this node has no huge pages of {file.split('.')[1]}: /sys/kernel/mm/hugepages lists its sizes"
         return InvalidConfig("config.linux.resources.hugepage_limits", text)
     field = _LIMIT_FIELDS.get(file)
     if field is None or err.errno not in (errno.EINVAL, errno.ERANGE, errno.EACCES):
         return err
-    return InvalidConfig(f"config.linux.resources.{field}", f"the kernel refuses it: {err.strerror}")
+    return InvalidConfig(f"config.linux.resources.{field}", f"rejected by the kernel: {err.strerror}")
 
 
 def device_rules(config: cri.ContainerConfig, nodes: Sequence[Device]) -> tuple[DeviceRule, ...] | None:
@@ -410,8 +412,8 @@ def device_rules(config: cri.ContainerConfig, nodes: Sequence[Device]) -> tuple[
 
 def _access(access: Mapping[str, str], name: str) -> str:
     path = os.path.normpath(f"/dev/{name}")
-    given = next(value for place, value in access.items() if path == place or path.startswith(f"{place}/"))
-    return "".join(letter for letter in "rwm" if letter in given)
+    permissions = next(value for place, value in access.items() if path == place or path.startswith(f"{place}/"))
+    return "".join(letter for letter in "rwm" if letter in permissions)
 
 
 def merged_resources(

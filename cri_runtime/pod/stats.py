@@ -15,8 +15,8 @@ from protos.cri import runtime_pb2 as cri
 class Stats:
     """Reads the usage from cgroups, writable layers and network devices."""
 
-    def __init__(self, world: World, layers: Layers) -> None:
-        self._world = world
+    def __init__(self, runtime: World, layers: Layers) -> None:
+        self._runtime = runtime
         self._layers = layers
 
     async def container(self, container: Container) -> cri.ContainerStats:
@@ -31,27 +31,27 @@ class Stats:
         stats.attributes.metadata.CopyFrom(config.metadata)
         stats.attributes.labels.update(config.labels)
         stats.attributes.annotations.update(config.annotations)
-        usage = self._world.cgroups.usage(record.cgroup) or Usage()
+        usage = self._runtime.cgroups.usage(record.cgroup) or Usage()
         container.cpu_sample = fill_usage(stats, usage, container.cpu_sample)
         if container.layer is not None:
             layer = stats.writable_layer
-            layer.fs_id.mountpoint = str(self._world.root)
+            layer.fs_id.mountpoint = str(self._runtime.root)
             layer.timestamp, layer.used_bytes.value, layer.inodes_used.value = container.layer
         return stats
 
     async def sandbox(self, sandbox: Sandbox) -> cri.PodSandboxStats:
         """The pod's current usage: the sum over its running containers, and its network. CPU time is the sum over all
-        its containers, ended ones included."""
+        its containers, including exited ones."""
         record, config = sandbox.record, sandbox.record.message
         stats = cri.PodSandboxStats()
         stats.attributes.id = record.id
         stats.attributes.metadata.CopyFrom(config.metadata)
         stats.attributes.labels.update(config.labels)
         stats.attributes.annotations.update(config.annotations)
-        containers = self._world.containers_of(record.id)
+        containers = self._runtime.containers_of(record.id)
         running = [container for container in containers if container.record.status.state == "running"]
         stats.linux.containers.extend(await asyncio.gather(*(self.container(container) for container in running)))
-        usages = {c.record.id: self._world.cgroups.usage(c.record.cgroup) for c in containers}
+        usages = {c.record.id: self._runtime.cgroups.usage(c.record.cgroup) for c in containers}
         sandbox.cpu_ns |= {name: usage.cpu_ns for name, usage in usages.items() if usage}
         total = sum((usages[container.record.id] or Usage() for container in running), Usage())
         total = replace(total, cpu_ns=sum(sandbox.cpu_ns.values()))

@@ -13,7 +13,7 @@ from knarr.linux.rights import RIGHTS
 
 FILE_BYTES_MAX = 4 << 20
 STEPS_MAX = 400
-"""The most names and links that are followed to find a file: links may form a loop."""
+"""The maximum number of names and links to follow to find a file: links may form a loop."""
 ID_MAX = 0xFFFFFFFF - 1
 
 
@@ -38,17 +38,17 @@ class Wanted:
     merge: bool = True
 
 
-def resolve(wanted: Wanted, passwd: str, group: str) -> User:
+def resolve(requested: Wanted, passwd: str, group: str) -> User:
     """Resolve the user with the text of /etc/passwd and /etc/group. Pure. Raises InvalidConfig for an unknown name or a
     number out of range."""
-    name = wanted.user or "0"
+    name = requested.user or "0"
     row = _find(passwd, name, 7, ids=(2, 3))
     if row is None and not _is_id(name):
         raise InvalidConfig("config.linux.security_context", f'the image has no user "{name}" in /etc/passwd')
     uid = int(row[2]) if row else int(name)
-    gid = _group_id(wanted.group, group) if wanted.group else (int(row[3]) if row else 0)
-    member = _memberships(group, row[0]) if row and wanted.merge else []
-    groups = dict.fromkeys([gid, *member, *wanted.groups])
+    gid = _group_id(requested.group, group) if requested.group else (int(row[3]) if row else 0)
+    member = _memberships(group, row[0]) if row and requested.merge else []
+    groups = dict.fromkeys([gid, *member, *requested.groups])
     return User(uid, gid, tuple(groups), row[5] if row and row[5] else "/")
 
 
@@ -110,19 +110,19 @@ def open_in_layers(lower: Sequence[Path], path: str) -> int:
         return fd
     if fd >= 0:
         os.close(fd)
-    here: list[str] = []  # Invariant: contains no links
+    resolved: list[str] = []  # Invariant: contains no links
     names = path.split("/")[::-1]
     for _ in range(STEPS_MAX):
         if not names:
-            return _entry(lower, "/".join(here) or ".")
+            return _entry(lower, "/".join(resolved) or ".")
         name = names.pop()
         if name == "..":
-            here = here[:-1]
-        elif target := _link(lower, "/".join([*here, name])):
-            here = [] if target.startswith("/") else here
+            resolved = resolved[:-1]
+        elif target := _link(lower, "/".join([*resolved, name])):
+            resolved = [] if target.startswith("/") else resolved
             names += target.split("/")[::-1]
         elif name not in ("", "."):
-            here.append(name)
+            resolved.append(name)
     return -1
 
 

@@ -74,21 +74,23 @@ def _validate_namespaces(options: cri.NamespaceOption, field: str) -> None:
 
 
 def _validate_user_namespace(options: cri.NamespaceOption, field: str) -> None:
-    wanted = options.userns_options
-    if wanted.mode != cri.POD:
+    userns = options.userns_options
+    if userns.mode != cri.POD:
         raise InvalidConfig(f"{field}.mode", "must be POD or NODE")
-    for name, rows in (("uids", wanted.uids), ("gids", wanted.gids)):
+    for name, rows in (("uids", userns.uids), ("gids", userns.gids)):
         if len(rows) != 1:
             raise InvalidConfig(f"{field}.{name}", f"must be exactly one mapping, not {len(rows)}")
         row = rows[0]
         if row.container_id != 0 or row.length == 0 or row.host_id == 0:
             raise InvalidConfig(
-                f"{field}.{name}", "must map container id 0, to another id of the node, and one at least"
+                f"{field}.{name}", "must map container id 0 to a non-zero host id, with a length of at least 1"
             )
         if row.host_id + row.length > 1 << 32:
-            raise InvalidConfig(f"{field}.{name}", "reaches beyond the last id")
-        if RIGHTS.is_confined and row.host_id + row.length > (have := getattr(RIGHTS, name)):
-            raise InvalidConfig(f"{field}.{name}", f"reaches beyond the {have} ids that this node has without root")
+            raise InvalidConfig(f"{field}.{name}", "extends beyond the last id")
+        if RIGHTS.is_confined and row.host_id + row.length > (available := getattr(RIGHTS, name)):
+            raise InvalidConfig(
+                f"{field}.{name}", f"extends beyond the {available} ids that this node has without root"
+            )
     if cri.NODE in (options.network, options.pid, options.ipc):
         raise InvalidConfig(field, "a pod with a user namespace must not share namespaces with the node")
 
@@ -105,13 +107,13 @@ def validate_user_namespace_of(config: cri.ContainerConfig, pod: cri.PodSandboxC
     if own.HasField("userns_options") and own.userns_options != options.userns_options:
         field = "config.linux.security_context.namespace_options.userns_options"
         if has_user_namespace(own) or has_user_namespace(options):
-            raise InvalidConfig(field, "must be as the pod sandbox has it")
+            raise InvalidConfig(field, "must match the pod sandbox")
     for index, mount in enumerate(config.mounts):
-        for name, given, has in (
+        for name, requested, expected in (
             ("uidMappings", mount.uidMappings, options.userns_options.uids),
             ("gidMappings", mount.gidMappings, options.userns_options.gids),
         ):
-            if given and (not has_user_namespace(options) or list(given) != list(has)):
+            if requested and (not has_user_namespace(options) or list(requested) != list(expected)):
                 raise InvalidConfig(f"config.mounts[{index}].{name}", "must be the mapping of the pod's user namespace")
 
 
@@ -119,7 +121,7 @@ def _validate_sysctl(name: str, options: cri.NamespaceOption) -> None:
     field = f'config.linux.sysctls["{name}"]'
     plain = name.replace("/", ".")
     if not _SYSCTL_NAME.match(name) or ".." in plain:
-        raise InvalidConfig(field, "is no sysctl name")
+        raise InvalidConfig(field, "is not a valid sysctl name")
     in_ipc = plain.startswith(_NAMESPACED_SYSCTLS) or plain == "kernel.sem"
     if not in_ipc and not plain.startswith("net."):
         raise InvalidConfig(
@@ -154,10 +156,10 @@ def validate_container(config: cri.ContainerConfig) -> None:
         _validate_mount(mount, f"config.mounts[{index}]")
     for index, device in enumerate(config.devices):
         if not set(device.permissions) <= set("rwm"):
-            raise InvalidConfig(f"config.devices[{index}].permissions", "must be of r, w and m")
+            raise InvalidConfig(f"config.devices[{index}].permissions", "must consist of r, w and m")
     for index, pair in enumerate(config.envs):
         if "\0" in pair.key or b"\0" in pair.value:
-            raise InvalidConfig(f"config.envs[{index}]", "must not contain a NUL, which ends it")
+            raise InvalidConfig(f"config.envs[{index}]", "must not contain a NUL byte")
     if ".." in config.log_path.split("/"):
         raise InvalidConfig("config.log_path", 'must not contain ".."')
 
@@ -176,10 +178,10 @@ def validate_resources(resources: cri.LinuxContainerResources, field: str) -> No
 
 def _validate_mount(mount: cri.Mount, field: str) -> None:
     if os.path.normpath(f"/{mount.container_path.lstrip('/')}") == "/":
-        raise InvalidConfig(f"{field}.container_path", "must be set, and not be the root: nobody would see the mount")
+        raise InvalidConfig(f"{field}.container_path", "must be set, and not be the root: the mount would be hidden")
     _validate_known(mount.propagation, cri.MountPropagation, f"{field}.propagation")
     if bool(mount.uidMappings) != bool(mount.gidMappings):
-        raise InvalidConfig(f"{field}.uidMappings", "must come together with gidMappings")
+        raise InvalidConfig(f"{field}.uidMappings", "must be set together with gidMappings")
     if mount.image.image:
         _validate_image_mount(mount, field)
         return

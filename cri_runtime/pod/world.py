@@ -134,9 +134,9 @@ class World:
     available_capabilities: int = field(default_factory=bounding_set)
     apparmor: AppArmor = field(default_factory=AppArmor)
     cdi_directories: Sequence[Path] = ()
-    """Where the specs of devices are that containers name."""
+    """The directories with CDI device specs."""
     host_network: HostNetwork | None = None
-    """The network of hostNetwork pods, if it is not the machine's."""
+    """The network of hostNetwork pods, if it is not the host's."""
     unreadable: list[Path] = field(default_factory=list)
     """The damaged records that recovery has kept, with the files of their containers."""
 
@@ -152,11 +152,11 @@ class World:
 
     def spawn(self, work: Coroutine[Any, Any, None]) -> "asyncio.Task[None] | None":
         """Run ``work`` in the background; returns None, without running it, if the daemon does not run. Errors are
-        logged: a failure in one pod must not end the daemon."""
+        logged: a failure in one pod must not stop the daemon."""
         if self.tasks is None:
             work.close()
             return None
-        return self.tasks.create_task(_logged(work))
+        return self.tasks.create_task(_log_errors(work))
 
     async def erase(self, *records: Record) -> None:
         """Remove records, and then, in the background, their directories. If the daemon crashes before, its next start
@@ -164,18 +164,18 @@ class World:
         await self.records.delete(*records)
         for record in records:
             is_sandbox = isinstance(record, SandboxRecord)
-            place = self.sandbox_state(record.id) if is_sandbox else self.container_home(record.id)
+            directory = self.sandbox_state(record.id) if is_sandbox else self.container_home(record.id)
             await self.removals.acquire()
-            removal = self._remove_tree(place)
+            removal = self._remove_tree(directory)
             if self.tasks is None:
                 await removal
             else:
                 self.spawn(removal)
 
-    async def _remove_tree(self, place: Path) -> None:
+    async def _remove_tree(self, directory: Path) -> None:
         try:
             # Not in the records' threads: a large tree takes long, and would delay other records.
-            await asyncio.to_thread(remove_tree, place)
+            await asyncio.to_thread(remove_tree, directory)
         finally:
             self.removals.release()
 
@@ -203,7 +203,7 @@ class World:
 T = TypeVar("T")
 
 
-async def _logged(work: Coroutine[Any, Any, None]) -> None:
+async def _log_errors(work: Coroutine[Any, Any, None]) -> None:
     try:
         await work
     except (PodError, NetworkError, OSError) as err:
@@ -218,7 +218,7 @@ def _find(table: dict[str, T], name: str, kind: str) -> T:
         return entry
     matches = [key for key in table if key.startswith(name)] if name else []
     if len(matches) > 1:
-        raise AmbiguousId(f'"{name}" begins the ids of {len(matches)} of kind {kind}; give more digits')
+        raise AmbiguousId(f'"{name}" matches {len(matches)} {kind} ids; use a longer prefix')
     if not matches:
         raise NotFound(kind, name)
     return table[matches[0]]

@@ -48,15 +48,15 @@ def _add_options(parser: argparse.ArgumentParser) -> None:
     """Add all flags but the directory and the address."""
     add = parser.add_argument
     add("--tls-cert-file", type=Path, metavar="FILE", help="serve TLS with this certificate (PEM, with its chain)")
-    add("--tls-private-key-file", type=Path, metavar="FILE", help="its key")
-    add("--users", type=Path, metavar="FILE", help="file of users who may log in, as of htpasswd -B; default: no login")
-    add("--pushes", choices=PUSHES, default="everybody", help="who may push; root is that of this machine")
+    add("--tls-private-key-file", type=Path, metavar="FILE", help="private key of the certificate")
+    add("--users", type=Path, metavar="FILE", help="users who may log in, in htpasswd -B format; default: no login")
+    add("--pushes", choices=PUSHES, default="everybody", help="who may push; root means root on this host")
     add("--mirror", default="", metavar="URL", help="act as a cache of this registry")
     add(
         "--registries",
         type=Path,
         metavar="FILE",
-        help="TOML file with login and CA of that registry, as of the runtime",
+        help="TOML file with credentials and CA for the mirrored registry, in the runtime's format",
     )
     add(
         "--gc-interval",
@@ -76,11 +76,11 @@ def _add_options(parser: argparse.ArgumentParser) -> None:
 
 
 def _options(flags: argparse.Namespace) -> Options:
-    """Convert the flags to options. Raises OSError for flags that do not fit together, and RegistriesFileError."""
+    """Convert the flags to options. Raises OSError for inconsistent flags, and RegistriesFileError."""
     if (flags.tls_cert_file is None) != (flags.tls_private_key_file is None):
-        raise OSError("--tls-cert-file and --tls-private-key-file belong together")
+        raise OSError("--tls-cert-file and --tls-private-key-file must be used together")
     if flags.mirror and not flags.mirror.startswith(("http://", "https://")):
-        raise OSError(f"--mirror {flags.mirror}: give a URL that begins with http:// or https://")
+        raise OSError(f"--mirror {flags.mirror}: the URL must begin with http:// or https://")
     return Options(
         flags.tls_cert_file,
         flags.tls_private_key_file,

@@ -25,7 +25,7 @@ log = logging.getLogger(__name__)
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 
 PUSHES = ("everybody", "root", "nobody")
-"""The clients that may push and delete: all who may pull; of those only root of this machine, over IPv4; or nobody."""
+"""Who may push and delete: every client that may pull; only root on this host, over IPv4; or no client."""
 
 _CHUNK_BYTES = 1 << 20
 _PAGE_MAX = 1000
@@ -54,14 +54,14 @@ class Registry:
 
     def app(self) -> web.Application:
         """The aiohttp application with its routes."""
-        measures = Measures()
-        middlewares = [measures.measure, _answer_errors, *([self._authenticate] if self._users else []), self._guard]
+        metrics = Measures()
+        middlewares = [metrics.measure, _handle_errors, *([self._authenticate] if self._users else []), self._guard]
         app = web.Application(middlewares=middlewares, client_max_size=MANIFEST_BYTES_MAX + 1)
         name = "/v2/{name:.+}"
         get, post, put, patch, delete = web.get, web.post, web.put, web.patch, web.delete
         app.add_routes(
             [
-                get("/metrics", measures.page),
+                get("/metrics", metrics.page),
                 get("/v2/", self.base),
                 get("/v2", self.base),
                 get("/v2/_catalog", self.catalog),
@@ -91,16 +91,16 @@ class Registry:
 
     @web.middleware
     async def _guard(self, request: web.Request, handler: Handler) -> web.StreamResponse:
-        """Refuse pushes and deletions of those who may only pull."""
+        """Reject pushes and deletions from clients that may only pull."""
         if request.method in ("GET", "HEAD") or self._pushes == "everybody":
             return await handler(request)
         if self._pushes == "root" and request.transport is not None:
             ends = [request.transport.get_extra_info(name) for name in ("peername", "sockname")]
             if await asyncio.to_thread(owner_of, *ends) == 0:
                 return await handler(request)
-        who = "only root of its machine" if self._pushes == "root" else "nobody"
-        why = f"{who} may change this registry: 'ctl up --registry-pushes' or the registry's --pushes chooses who may"
-        raise errors.RegistryRefusal(403, "DENIED", why)
+        who = "only root on its host" if self._pushes == "root" else "nobody"
+        message = f"{who} may change this registry: configure that with 'ctl up --registry-pushes' or its --pushes flag"
+        raise errors.RegistryRefusal(403, "DENIED", message)
 
     def _repository(self, request: web.Request) -> Repository:
         return self._repositories.get(request.match_info["name"])
@@ -135,12 +135,12 @@ class Registry:
             raise errors.blob_unknown(digest)
         try:
             if request.method == "HEAD":
-                return _sized(await self._mirror.size(repository, digest), headers)
+                return _stream_response(await self._mirror.size(repository, digest), headers)
             download = await self._mirror.download(repository, digest)
         except RegistryError as err:
             raise errors.blob_unknown(digest) from err
         try:
-            response = _sized(download.size, headers)
+            response = _stream_response(download.size, headers)
             await response.prepare(request)
             async for chunk in download.chunks():
                 await response.write(chunk)
@@ -207,7 +207,7 @@ class Registry:
         repository = self._repository(request)
         upload = self._uploads.get(repository.name, request.match_info["upload"])
         if "digest" not in request.query:
-            raise errors.digest_invalid("the last request of an upload has ?digest=")
+            raise errors.digest_invalid("the last request of an upload must have ?digest=")
         digest = _digest(request.query["digest"])
         with upload.alone():
             _check_range(request, upload)
@@ -261,31 +261,31 @@ class Registry:
         """end-7a, end-7b: store a manifest. Its subject may be missing, but all else that it refers to must exist."""
         repository, reference = self._repository(request), request.match_info["reference"]
         data = await _read_bounded(request)
-        reading = read_manifest(data, request.content_type if "Content-Type" in request.headers else "")
+        manifest = read_manifest(data, request.content_type if "Content-Type" in request.headers else "")
         expected = None if is_tag(reference) else _digest(reference)
         digest = Digest.of(data, expected.algorithm if expected else "sha256")
         if expected is not None and digest != expected:
-            raise errors.digest_invalid(f"the manifest has the digest {digest}, the request says {expected}")
+            raise errors.digest_invalid(f"the manifest has the digest {digest}, but the request has {expected}")
         tags = [reference] if expected is None else _tags(request)
         with self._repositories.linking(digest):
             async with self._repositories.locks(repository.name):
-                self._check_references(repository, reading)
+                self._check_references(repository, manifest)
                 await asyncio.to_thread(self._blobs.put, data, digest)
-                await asyncio.to_thread(repository.put_manifest, digest, reading.media_type, tags, reading.subject)
+                await asyncio.to_thread(repository.put_manifest, digest, manifest.media_type, tags, manifest.subject)
         headers = {"Location": f"/v2/{repository.name}/manifests/{digest}", "Docker-Content-Digest": digest}
-        if reading.subject is not None:
-            headers["OCI-Subject"] = reading.subject
+        if manifest.subject is not None:
+            headers["OCI-Subject"] = manifest.subject
         if expected is not None and tags:
             headers["OCI-Tag"] = ", ".join(tags)
         log.info("manifest pushed", extra={"repository": repository.name, "reference": reference, "digest": digest})
         return web.Response(status=201, headers=headers)
 
-    def _check_references(self, repository: Repository, reading: Reading) -> None:
-        for digest in reading.blobs:
+    def _check_references(self, repository: Repository, manifest: Reading) -> None:
+        for digest in manifest.blobs:
             if not repository.has_blob(digest):
                 raise errors.manifest_blob_unknown(digest)
-        known = set(repository.manifests()) if reading.manifests else set()
-        for digest in reading.manifests:
+        known = set(repository.manifests()) if manifest.manifests else set()
+        for digest in manifest.manifests:
             if digest not in known:
                 raise errors.manifest_blob_unknown(digest)
 
@@ -297,8 +297,8 @@ class Registry:
             if is_tag(reference):
                 repository.delete_tag(reference)
             else:
-                reading = read_manifest(self._blobs.read(digest), repository.media_type(digest))
-                await asyncio.to_thread(repository.delete_manifest, digest, reading.subject)
+                manifest = read_manifest(self._blobs.read(digest), repository.media_type(digest))
+                await asyncio.to_thread(repository.delete_manifest, digest, manifest.subject)
         return web.Response(status=202)
 
     # --- lists
@@ -313,24 +313,26 @@ class Registry:
 
     async def list_referrers(self, request: web.Request) -> web.Response:
         """end-12a, end-12b: list the referrers of a manifest, all or those of one artifact type."""
-        repository, wanted = self._repository(request), request.query.get("artifactType", "")
+        repository, artifact_type = self._repository(request), request.query.get("artifactType", "")
         subject = _digest(request.match_info["digest"])
         descriptors = await asyncio.to_thread(
             lambda: [self._describe(repository, d) for d in repository.referrers(subject)]
         )
-        kept = [descriptor for descriptor in descriptors if not wanted or descriptor.artifact_type == wanted]
-        headers = {"Content-Type": OCI_INDEX} | ({"OCI-Filters-Applied": "artifactType"} if wanted else {})
-        return web.Response(body=referrers_index(kept), headers=headers)
+        matching = [
+            descriptor for descriptor in descriptors if not artifact_type or descriptor.artifact_type == artifact_type
+        ]
+        headers = {"Content-Type": OCI_INDEX} | ({"OCI-Filters-Applied": "artifactType"} if artifact_type else {})
+        return web.Response(body=referrers_index(matching), headers=headers)
 
     def _describe(self, repository: Repository, digest: Digest) -> Descriptor:
         data = self._blobs.read(digest)
-        reading = read_manifest(data, repository.media_type(digest))
+        manifest = read_manifest(data, repository.media_type(digest))
         return Descriptor(
-            reading.media_type,
+            manifest.media_type,
             digest,
             len(data),
-            annotations=reading.annotations,
-            artifact_type=reading.artifact_type,
+            annotations=manifest.annotations,
+            artifact_type=manifest.artifact_type,
         )
 
 
@@ -346,7 +348,7 @@ def _tags(request: web.Request) -> list[str]:
     tags = list(dict.fromkeys(request.query.getall("tag", [])))
     for tag in tags:
         if not is_tag(tag):
-            raise errors.manifest_invalid(f'"{tag}" is no tag')
+            raise errors.manifest_invalid(f'"{tag}" is not a valid tag')
     return tags
 
 
@@ -365,14 +367,14 @@ def _check_range(request: web.Request, upload: Upload) -> None:
         return
     start, dash, end = text.removeprefix("bytes").strip().partition("/")[0].partition("-")
     if not (dash and start.isdecimal() and end.isdecimal()):
-        raise errors.upload_invalid(f'Content-Range is written <start>-<end>, not "{text}"')
+        raise errors.upload_invalid(f'Content-Range must be <start>-<end>, not "{text}"')
     length = int(end) - int(start) + 1
     wrong_length = request.content_length is not None and request.content_length != length
     if int(start) != upload.writer.size or wrong_length:
         raise errors.upload_invalid(f"the next chunk begins at {upload.writer.size}", status=416)
 
 
-def _sized(size: int | None, headers: dict[str, str]) -> web.StreamResponse:
+def _stream_response(size: int | None, headers: dict[str, str]) -> web.StreamResponse:
     """A response with a body of ``size`` bytes, still to be written; None if the size is unknown."""
     response = web.StreamResponse(headers=headers)
     response.content_length = size
@@ -384,7 +386,7 @@ async def _read_bounded(request: web.Request) -> bytes:
     async for chunk in request.content.iter_chunked(_CHUNK_BYTES):
         data += chunk
         if len(data) > MANIFEST_BYTES_MAX:
-            raise errors.size_invalid(f"a manifest has at most {MANIFEST_BYTES_MAX} bytes")
+            raise errors.size_invalid(f"a manifest must not exceed {MANIFEST_BYTES_MAX} bytes")
     return bytes(data)
 
 
@@ -396,7 +398,7 @@ def _page(request: web.Request, names: Sequence[str]) -> tuple[list[str], dict[s
     if text is None:
         return rest, {}
     if not text.isdecimal():
-        raise errors.RegistryRefusal(400, "PAGINATION_NUMBER_INVALID", f'n is a number, not "{text}"')
+        raise errors.RegistryRefusal(400, "PAGINATION_NUMBER_INVALID", f'n must be a number, not "{text}"')
     count = min(int(text), _PAGE_MAX)
     page = rest[:count]
     if not page or len(rest) <= count:
@@ -406,7 +408,7 @@ def _page(request: web.Request, names: Sequence[str]) -> tuple[list[str], dict[s
 
 
 @web.middleware
-async def _answer_errors(request: web.Request, handler: Handler) -> web.StreamResponse:
+async def _handle_errors(request: web.Request, handler: Handler) -> web.StreamResponse:
     """Convert exceptions to responses with the specification's error body."""
     try:
         return await handler(request)
@@ -422,17 +424,17 @@ async def _answer_errors(request: web.Request, handler: Handler) -> web.StreamRe
         return web.Response(status=err.status, body=json.dumps(body).encode(), content_type="application/json")
     except ConnectionError as err:
         log.info("connection closed", extra={"path": request.path, "cause": str(err)})
-        return _broken_off(request)
+        return _abort_connection(request)
     except OSError as err:
         log.error("storage failed", extra={"path": request.path, "cause": str(err)})
         if request.writer.output_size:
-            return _broken_off(request)
+            return _abort_connection(request)
         failure = errors.RegistryRefusal(500, "UNKNOWN", f"the registry's storage failed: {err.strerror}")
         return web.Response(status=500, body=failure.body(), content_type="application/json")
 
 
-def _broken_off(request: web.Request) -> web.Response:
-    """Abort the connection: the client has left, or has a part of a response that must not look complete."""
+def _abort_connection(request: web.Request) -> web.Response:
+    """Abort the connection: the client has disconnected, or has a partial response that must not look complete."""
     if request.transport is not None:
         request.transport.abort()
     return web.Response(status=500)

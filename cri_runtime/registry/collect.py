@@ -1,7 +1,7 @@
 """Collect garbage while the registry serves.
 
 The first step removes from each repository the links to blobs that none of its manifests refers to and, if requested,
-the manifests that no tag leads to. Blobs that were linked or asked for within the grace period stay, because clients
+the manifests that no tag leads to. Blobs that were linked or requested within the grace period stay, because clients
 push blobs before their manifest. The repository is locked meanwhile, so that no new manifest can refer to a blob that
 is being removed. The second step deletes blobs without any link, except those that are being linked (see
 :meth:`Repositories.linking`).
@@ -50,7 +50,7 @@ class Collector:
     def __init__(self, repositories: Repositories, policy: Policy) -> None:
         self._repositories = repositories
         self._policy = policy
-        self._readings: dict[Digest, Reading] = {}
+        self._manifests: dict[Digest, Reading] = {}
 
     async def run(self) -> None:
         """Collect at every interval until cancelled. Return at once if the interval is 0."""
@@ -65,50 +65,50 @@ class Collector:
             for repository in await asyncio.to_thread(lambda: [*self._repositories.all()]):
                 try:
                     async with self._repositories.locks(repository.name):
-                        gone = await asyncio.to_thread(self._thin, repository)
+                        removed = await asyncio.to_thread(self._prune, repository)
                 except (ImageError, RegistryRefusal) as err:  # an unreadable manifest may refer to any of the blobs
                     log.error("repository not collected", extra={"repository": repository.name, "cause": str(err)})
                     continue
-                manifests, links = manifests + gone[0], links + gone[1]
+                manifests, links = manifests + removed[0], links + removed[1]
             freed = await asyncio.to_thread(sweep)
-        self._readings.clear()
+        self._manifests.clear()
         collected = Collected(manifests, links, freed)
         log.info("garbage collected", extra=vars(collected))
         return collected
 
-    def _thin(self, repository: Repository) -> tuple[int, int]:
+    def _prune(self, repository: Repository) -> tuple[int, int]:
         """Drop unneeded manifests and blob links of a repository, and return the number of each."""
         before = time.time() - self._policy.grace_s
-        readings = {digest: self._read(repository, digest) for digest in repository.manifests()}
-        reachable = _reachable(repository, readings) if self._policy.untagged else set(readings)
+        manifests = {digest: self._read(repository, digest) for digest in repository.manifests()}
+        reachable = _reachable(repository, manifests) if self._policy.untagged else set(manifests)
         dropped = 0
-        for digest in set(readings) - reachable:
+        for digest in set(manifests) - reachable:
             if repository.manifest_time(digest) < before:
-                repository.delete_manifest(digest, readings[digest].subject)
-                del readings[digest]
+                repository.delete_manifest(digest, manifests[digest].subject)
+                del manifests[digest]
                 dropped += 1
-        used = {blob for reading in readings.values() for blob in reading.blobs}
+        used = {blob for manifest in manifests.values() for blob in manifest.blobs}
         unused = [d for d in repository.blobs() if d not in used and repository.blob_time(d) < before]
         return dropped, sum(repository.unlink_blob(digest) for digest in unused)
 
     def _read(self, repository: Repository, digest: Digest) -> Reading:
-        if digest not in self._readings:
+        if digest not in self._manifests:
             data = self._repositories.blobs.read(digest)
-            self._readings[digest] = read_manifest(data, repository.media_type(digest))
-        return self._readings[digest]
+            self._manifests[digest] = read_manifest(data, repository.media_type(digest))
+        return self._manifests[digest]
 
 
-def _reachable(repository: Repository, readings: dict[Digest, Reading]) -> set[Digest]:
+def _reachable(repository: Repository, manifests: dict[Digest, Reading]) -> set[Digest]:
     """Manifests that have a tag, are in a reachable index, or are referrers of a reachable manifest."""
     referrers: dict[Digest, list[Digest]] = {}
-    for digest, reading in readings.items():
-        if reading.subject is not None:
-            referrers.setdefault(reading.subject, []).append(digest)
+    for digest, manifest in manifests.items():
+        if manifest.subject is not None:
+            referrers.setdefault(manifest.subject, []).append(digest)
     todo = [repository.resolve(tag) for tag in repository.tags()]
     reached: set[Digest] = set()
     while todo:
         digest = todo.pop()
-        if digest in readings and digest not in reached:
+        if digest in manifests and digest not in reached:
             reached.add(digest)
-            todo += [*readings[digest].manifests, *referrers.get(digest, ())]
+            todo += [*manifests[digest].manifests, *referrers.get(digest, ())]
     return reached

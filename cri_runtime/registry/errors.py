@@ -27,8 +27,8 @@ def blob_unknown(digest: str) -> RegistryRefusal:
 
 
 def upload_unknown() -> RegistryRefusal:
-    """There is no such upload: it has ended, or a restart lost it. The client starts again."""
-    return RegistryRefusal(404, "BLOB_UPLOAD_UNKNOWN", "no such upload; begin it again")
+    """There is no such upload: it has finished, or a restart lost it. The client starts again."""
+    return RegistryRefusal(404, "BLOB_UPLOAD_UNKNOWN", "no such upload; start it again")
 
 
 def upload_invalid(message: str, status: int = 400) -> RegistryRefusal:
@@ -48,9 +48,7 @@ def manifest_invalid(message: str) -> RegistryRefusal:
 
 def manifest_blob_unknown(digest: str) -> RegistryRefusal:
     """A manifest refers to a blob or manifest that the repository lacks. The client must push that first."""
-    return RegistryRefusal(
-        404, "MANIFEST_BLOB_UNKNOWN", "the manifest refers to content that is not here", {"digest": digest}
-    )
+    return RegistryRefusal(404, "MANIFEST_BLOB_UNKNOWN", "the manifest refers to unknown content", {"digest": digest})
 
 
 def manifest_unknown(reference: str) -> RegistryRefusal:
@@ -65,7 +63,7 @@ def name_unknown(name: str) -> RegistryRefusal:
 
 def name_invalid(name: str) -> RegistryRefusal:
     """The text is not a valid repository name."""
-    return RegistryRefusal(400, "NAME_INVALID", "a repository is lower-case words joined by /", {"name": name})
+    return RegistryRefusal(400, "NAME_INVALID", "a repository name must be lowercase words joined by /", {"name": name})
 
 
 def size_invalid(message: str) -> RegistryRefusal:

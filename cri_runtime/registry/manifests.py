@@ -41,7 +41,7 @@ class Reading:
 def read_manifest(data: bytes, content_type: str) -> Reading:
     """Read a manifest. Raises MANIFEST_INVALID and SIZE_INVALID."""
     if len(data) > MANIFEST_BYTES_MAX:
-        raise errors.size_invalid(f"a manifest has at most {MANIFEST_BYTES_MAX} bytes")
+        raise errors.size_invalid(f"a manifest must not exceed {MANIFEST_BYTES_MAX} bytes")
     try:
         body = load_json(data)
     except (ValueError, RecursionError):
@@ -50,9 +50,9 @@ def read_manifest(data: bytes, content_type: str) -> Reading:
         raise errors.manifest_invalid("the manifest is not a JSON object")
     stated = body.get("mediaType") or ""
     if stated and not (isinstance(stated, str) and _MEDIA_TYPE.match(stated)):
-        raise errors.manifest_invalid("mediaType is no media type")
+        raise errors.manifest_invalid("mediaType is not a valid media type")
     if stated and content_type and stated != content_type:
-        raise errors.manifest_invalid(f"the manifest says {stated}, the request {content_type}")
+        raise errors.manifest_invalid(f"the manifest has the media type {stated}, but the request has {content_type}")
     try:
         return _read(body, stated or content_type)
     except InvalidManifest as err:

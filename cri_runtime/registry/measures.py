@@ -38,27 +38,27 @@ class Measures:
         name = HANDLERS.get(getattr(request.match_info.handler, "__name__", ""))
         if name is None:
             return await handler(request)
-        began, method, status = time.perf_counter(), request.method.lower(), 500
+        start, method, status = time.perf_counter(), request.method.lower(), 500
         self._under_way[name] += 1
         try:
-            answer = await handler(request)
-            status = answer.status
-            return answer
+            response = await handler(request)
+            status = response.status
+            return response
         finally:
             self._under_way[name] -= 1
             self._requests[name, method, status] += 1
-            self._durations[name, method].observe(time.perf_counter() - began)
+            self._durations[name, method].observe(time.perf_counter() - start)
 
     async def page(self, request: web.Request) -> web.Response:
         """``/metrics`` in Prometheus' text format."""
         text = Text()
         for name, number in self._under_way.items():
-            text.gauge("registry_http_in_flight_requests", "The requests under way.", number, handler=name)
+            text.gauge("registry_http_in_flight_requests", "Requests in flight.", number, handler=name)
         for (name, method, status), number in self._requests.items():
             labels = {"code": str(status), "handler": name, "method": method}
-            text.counter("registry_http_requests_total", "Requests that were answered.", number, **labels)
+            text.counter("registry_http_requests_total", "Completed requests.", number, **labels)
         for (name, method), durations in self._durations.items():
             labelled = f'handler="{name}",method="{method}"'
-            text.histogram("registry_http_request_duration_seconds", "How long they took.", durations, labelled)
+            text.histogram("registry_http_request_duration_seconds", "Request latency.", durations, labelled)
         text.process()
         return web.Response(text=text.render(), headers={"Content-Type": "text/plain; version=0.0.4"})

@@ -47,20 +47,20 @@ class Download:
         self.arrived = 0
         self.failure: BaseException | None = None
         self.ended = False
-        self._moved = asyncio.Condition()
+        self._progress = asyncio.Condition()
         self._readers = 1  # the download itself
 
     async def note(self, arrived: int) -> None:
-        """Tell the readers how many bytes have arrived."""
-        async with self._moved:
+        """Notify the readers of how many bytes have arrived."""
+        async with self._progress:
             self.arrived = arrived
-            self._moved.notify_all()
+            self._progress.notify_all()
 
     async def end(self, failure: BaseException | None) -> None:
-        """Tell the readers that the download has ended, perhaps by a failure."""
-        async with self._moved:
+        """Notify the readers that the download has finished or failed."""
+        async with self._progress:
             self.ended, self.failure = True, failure
-            self._moved.notify_all()
+            self._progress.notify_all()
         self.release()
 
     def hold(self) -> None:
@@ -80,9 +80,9 @@ class Download:
         """
         offset = 0
         while True:
-            async with self._moved:
+            async with self._progress:
                 while not self.ended and self._ready <= offset:
-                    await self._moved.wait()
+                    await self._progress.wait()
             if self.failure is not None:
                 raise self.failure
             if offset == self._ready:
@@ -130,11 +130,11 @@ class Mirror:
             log.warning("cannot refresh from upstream", extra={"repository": repository.name, "cause": str(err)})
 
     async def _refresh(self, repository: Repository, reference: str) -> None:
-        have = repository.maybe_resolve(reference)
-        if have is not None and (not is_tag(reference) or not repository.is_upstream(reference)):
+        stored = repository.maybe_resolve(reference)
+        if stored is not None and (not is_tag(reference) or not repository.is_upstream(reference)):
             return
         remote = self._remote(repository)
-        if have is not None and await self._head(remote, reference) == have:
+        if stored is not None and await self._head(remote, reference) == stored:
             return
         async with remote.request("GET", remote.url(f"manifests/{reference}"), reference, headers=_ACCEPT) as response:
             data = await read_bounded(response, MANIFEST_BYTES_MAX)
@@ -143,12 +143,12 @@ class Mirror:
         digest = Digest.of(data, expected.algorithm if expected else "sha256")
         if expected not in (None, digest):
             raise ContentMismatch(f"upstream sent the manifest {digest} for {reference}")
-        reading = read_manifest(data, media_type)
+        manifest = read_manifest(data, media_type)
         with self._repositories.linking(digest):
             async with self._repositories.locks(repository.name):
                 await asyncio.to_thread(self._repositories.blobs.put, data, digest)
                 tag = None if expected else reference
-                await asyncio.to_thread(repository.put_upstream, digest, reading.media_type, tag, reading.subject)
+                await asyncio.to_thread(repository.put_upstream, digest, manifest.media_type, tag, manifest.subject)
         log.info("mirrored", extra={"repository": repository.name, "reference": reference, "digest": digest})
 
     @staticmethod
@@ -186,7 +186,7 @@ class Mirror:
         finally:
             del self._downloads[repository.name, digest]
             if not started.done():
-                started.set_exception(failure or RegistryUnavailable(self._endpoint.url, "the mirror stops"))
+                started.set_exception(failure or RegistryUnavailable(self._endpoint.url, "the mirror is stopping"))
             elif started.exception() is None:
                 await started.result().end(failure)
 
@@ -207,7 +207,7 @@ class Mirror:
                     # whether to decompress the body, so readers get nothing before all of it has arrived.
                     if not writer.has(digest):
                         content = writers.enter_context(self._repositories.blobs.writer(digest.algorithm))
-                        async for piece in unwrapped(_pieces(writer.path), encoding_of(response)):
+                        async for piece in unwrapped(_read_chunks(writer.path), encoding_of(response)):
                             await asyncio.to_thread(content.write, piece)
                         writer = content
                     started.set_result(Download(writer.size, writer))
@@ -217,7 +217,7 @@ class Mirror:
                     await asyncio.to_thread(repository.link_blob, digest)
 
 
-async def _pieces(path: Path) -> AsyncIterator[bytes]:
+async def _read_chunks(path: Path) -> AsyncIterator[bytes]:
     with path.open("rb") as file:
         while data := await asyncio.to_thread(file.read, _CHUNK_BYTES):
             yield data

@@ -4,7 +4,7 @@ Below ``root``, next to ``blobs/`` and ``ingest/``::
 
     repositories/<name>/_blobs/<digest>              empty: the repository has the blob
     repositories/<name>/_manifests/<digest>          the media type of a manifest, whose bytes are a blob
-    repositories/<name>/_tags/<tag>                  the digest that a tag means
+    repositories/<name>/_tags/<tag>                  the digest that a tag refers to
     repositories/<name>/_referrers/<subject>/<digest>   empty: the manifest <digest> has the subject <subject>
 
     repositories/<name>/_upstream/<tag>              empty: the tag came from the mirrored registry, not from a push
@@ -47,11 +47,11 @@ class Repositories:
         """Locks by repository name. Held to add or remove manifests, and to decide which blobs are unused."""
         self._root = root / "repositories"
         make_directory(self._root, 0o700)  # images hold secrets, too
-        self._one_sweep = asyncio.Lock()
+        self._sweep_lock = asyncio.Lock()
         self._spared: set[Digest] | None = None
         """Blobs linked since the current sweep began; None if there is no sweep."""
         self._being_linked: Counter[Digest] = Counter()
-        self._judging = threading.Lock()
+        self._link_lock = threading.Lock()
         self.blobs.sweep(self._linked())
 
     def get(self, name: str) -> "Repository":
@@ -63,10 +63,10 @@ class Repositories:
     def all(self) -> Iterator["Repository"]:
         """Every repository that exists, sorted by name."""
         names = []
-        for folder, folders, _ in os.walk(self._root):
-            if any(name.startswith("_") for name in folders):
-                names.append(str(Path(folder).relative_to(self._root)))
-            folders[:] = [name for name in folders if not name.startswith("_")]
+        for directory, subdirectories, _ in os.walk(self._root):
+            if any(name.startswith("_") for name in subdirectories):
+                names.append(str(Path(directory).relative_to(self._root)))
+            subdirectories[:] = [name for name in subdirectories if not name.startswith("_")]
         return (Repository(name, self._root / name, self) for name in sorted(names))
 
     def _linked(self) -> set[Digest]:
@@ -75,12 +75,12 @@ class Repositories:
     @contextmanager
     def linking(self, digest: Digest) -> Iterator[None]:
         """Protect a blob from sweeps during the block. Inside it, check for the blob or store it, then link it."""
-        with self._judging:
+        with self._link_lock:
             self._being_linked[digest] += 1
         try:
             yield
         finally:
-            with self._judging:
+            with self._link_lock:
                 self._being_linked[digest] -= 1
                 self._being_linked += Counter()  # drop counts of zero
                 if self._spared is not None:
@@ -92,7 +92,7 @@ class Repositories:
 
         It returns the bytes freed, and keeps blobs that are being linked or were linked since the block began.
         """
-        async with self._one_sweep:
+        async with self._sweep_lock:
             self._spared = set()
             try:
                 yield self._sweep
@@ -102,10 +102,10 @@ class Repositories:
 
     def _sweep(self) -> int:
         linked = self._linked()
-        return sum(self._judge(digest) for digest in list(self.blobs.digests()) if digest not in linked)
+        return sum(self._delete_unless_spared(digest) for digest in list(self.blobs.digests()) if digest not in linked)
 
-    def _judge(self, digest: Digest) -> int:
-        with self._judging:
+    def _delete_unless_spared(self, digest: Digest) -> int:
+        with self._link_lock:
             spared = digest in self._being_linked or digest in (self._spared or ())
             return 0 if spared else self.blobs.delete(digest)
 
@@ -113,11 +113,11 @@ class Repositories:
 class Repository:
     """One repository."""
 
-    def __init__(self, name: str, path: Path, whole: Repositories) -> None:
+    def __init__(self, name: str, path: Path, repositories: Repositories) -> None:
         self.name = name
         self._path = path
-        self._whole = whole
-        self._blobs = whole.blobs
+        self._repositories = repositories
+        self._blobs = repositories.blobs
 
     @property
     def exists(self) -> bool:
@@ -135,11 +135,11 @@ class Repository:
         _write(self._path / "_blobs" / digest, b"")
 
     def unlink_blob(self, digest: Digest) -> bool:
-        """Remove a blob from the repository. Return whether it was there."""
+        """Remove a blob from the repository. Return whether it existed."""
         return _unlink(self._path / "_blobs" / digest)
 
     def wish_blob(self, digest: Digest) -> None:
-        """Restart the grace period of a blob, because a client has asked for it and relies on it."""
+        """Restart the grace period of a blob, because a client has requested it and relies on it."""
         path = self._path / "_blobs" / digest
         if path.exists():
             os.utime(path)
@@ -149,7 +149,7 @@ class Repository:
         return [Digest(name) for name in _names(self._path / "_blobs")]
 
     def blob_time(self, digest: Digest) -> float:
-        """When the blob was linked or last asked for, in seconds since the epoch."""
+        """When the blob was linked or last requested, in seconds since the epoch."""
         return _time(self._path / "_blobs" / digest)
 
     # --- manifests
@@ -163,10 +163,10 @@ class Repository:
 
     def maybe_resolve(self, reference: str) -> Digest | None:
         """As :meth:`resolve`, but None if there is no such manifest."""
-        digest = self._tagged(reference) if _TAG.match(reference) else _maybe_digest(reference)
+        digest = self._read_tag(reference) if _TAG.match(reference) else _maybe_digest(reference)
         return digest if digest is not None and (self._path / "_manifests" / digest).exists() else None
 
-    def _tagged(self, tag: str) -> Digest | None:
+    def _read_tag(self, tag: str) -> Digest | None:
         try:
             return Digest((self._path / "_tags" / tag).read_text())
         except (OSError, InvalidDigest):
@@ -203,7 +203,7 @@ class Repository:
     def delete_manifest(self, digest: Digest, subject: Digest | None) -> None:
         """Remove a manifest and its tags."""
         for tag in self.tags():
-            if self._tagged(tag) == digest:
+            if self._read_tag(tag) == digest:
                 self.delete_tag(tag)
         if subject is not None:
             _unlink(self._path / "_referrers" / subject / digest)
@@ -220,7 +220,7 @@ class Repository:
         return sorted(_names(self._path / "_tags"))
 
     def delete_tag(self, tag: str) -> bool:
-        """Remove a tag. Return whether it was there."""
+        """Remove a tag. Return whether it existed."""
         _unlink(self._path / "_upstream" / tag)
         return _unlink(self._path / "_tags" / tag)
 
@@ -231,8 +231,8 @@ class Repository:
 
     def linked(self) -> Iterator[Digest]:
         """Every blob that the repository refers to."""
-        for folder in ("_blobs", "_manifests"):
-            yield from map(Digest, _names(self._path / folder))
+        for directory in ("_blobs", "_manifests"):
+            yield from map(Digest, _names(self._path / directory))
 
 
 def is_tag(text: str) -> bool:

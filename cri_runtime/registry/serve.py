@@ -54,7 +54,7 @@ def split_address(listen: str) -> tuple[str, int]:
     """Split ``host:port`` or ``[::1]:port``. Raises ListenError."""
     host, colon, port = listen.removeprefix("http://").rpartition(":")
     if not colon or not port.isdecimal() or int(port) > 65535:
-        raise ListenError(f'"{listen}" is no address to listen on; write host:port, for instance 127.0.0.1:5000')
+        raise ListenError(f'"{listen}" is not a valid listen address; use host:port, for example 127.0.0.1:5000')
     return host.strip("[]") or "0.0.0.0", int(port)
 
 
@@ -78,7 +78,7 @@ async def opened(root: Path, listen: str, options: Options) -> AsyncIterator[tup
     repositories = await asyncio.to_thread(Repositories, root)
     collector = Collector(repositories, options.collect)
     async with AsyncExitStack() as stack:
-        tasks = await stack.enter_async_context(_children())
+        tasks = await stack.enter_async_context(_task_group())
         mirror = None
         if options.mirror:
             session = await stack.enter_async_context(Session())
@@ -91,7 +91,7 @@ async def opened(root: Path, listen: str, options: Options) -> AsyncIterator[tup
             await web.TCPSite(runner, host, port, ssl_context=tls).start()
         except OSError as err:
             raise ListenError(
-                f"cannot listen on {listen}: {err.strerror or err}; stop what holds it or choose another"
+                f"cannot listen on {listen}: {err.strerror or err}; stop the process using it, or choose another"
             ) from err
         tasks.create_task(collector.run(), name="collector")
         bound_port = runner.addresses[0][1]
@@ -99,7 +99,7 @@ async def opened(root: Path, listen: str, options: Options) -> AsyncIterator[tup
 
 
 @asynccontextmanager
-async def _children() -> AsyncIterator[asyncio.TaskGroup]:
+async def _task_group() -> AsyncIterator[asyncio.TaskGroup]:
     """A task group for the block. The end of the block cancels its tasks, and a failing task cancels the block."""
     ready: asyncio.Future[asyncio.TaskGroup] = asyncio.get_running_loop().create_future()
 
@@ -140,11 +140,11 @@ async def serve(root: Path, listen: str, options: Options | None = None) -> None
 
     Raises as :func:`running`.
     """
-    wanted = asyncio.Event()
-    asyncio.get_running_loop().add_signal_handler(signal.SIGUSR1, wanted.set)
+    collect_requested = asyncio.Event()
+    asyncio.get_running_loop().add_signal_handler(signal.SIGUSR1, collect_requested.set)
     async with opened(root, listen, options or Options()) as (address, collector):
         log.info("serving", extra={"address": address, "root": str(root)})
         while True:
-            await wanted.wait()
-            wanted.clear()
+            await collect_requested.wait()
+            collect_requested.clear()
             await collector.collect()

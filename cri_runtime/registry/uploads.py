@@ -39,7 +39,7 @@ class Upload:
 
 
 class Uploads:
-    """Uploads by id, in memory. A restart loses them, and their clients are told to start again.
+    """Uploads by id, in memory. A restart loses them, and their clients must start again.
 
     When an upload begins, those that were idle for an hour are dropped.
     """

@@ -44,7 +44,7 @@ HANDLED = tuple(WIRE)
 
 
 def code_of(err: Exception) -> grpc.StatusCode:
-    """The status code of an error in WIRE."""
+    """The status code of an error in STATUS_CODES."""
     return next(WIRE[kind] for kind in type(err).__mro__ if kind in WIRE)
 
 
@@ -52,7 +52,7 @@ Handler = TypeVar("Handler", bound=Callable[..., Awaitable[Any] | AsyncIterator[
 
 
 def translated(handler: Handler) -> Handler:
-    """Decorate an rpc's method: the errors in WIRE end the call with their code and text."""
+    """Decorate an RPC method: the errors in STATUS_CODES abort the call with their code and text."""
     if isasyncgenfunction(handler):
 
         @wraps(handler)

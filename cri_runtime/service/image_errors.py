@@ -12,7 +12,7 @@ import grpc
 
 from cri_runtime.images import errors
 
-_WIRE: tuple[tuple[type[Exception], grpc.StatusCode], ...] = (
+_STATUS_CODES: tuple[tuple[type[Exception], grpc.StatusCode], ...] = (
     (errors.ImageNotFound, grpc.StatusCode.NOT_FOUND),
     (errors.AmbiguousId, grpc.StatusCode.INVALID_ARGUMENT),
     (errors.ImageInUse, grpc.StatusCode.FAILED_PRECONDITION),
@@ -25,7 +25,7 @@ _WIRE: tuple[tuple[type[Exception], grpc.StatusCode], ...] = (
     (errors.RegistryError, grpc.StatusCode.UNKNOWN),
 )
 ERROR_KEY = "knarr-error"
-"""Trailing metadata with the error's class. It shows that the runtime answered, and not a broken connection."""
+"""Trailing metadata with the error's class. It distinguishes an error of the runtime from a broken connection."""
 _UNAVAILABLE_PREFIX = "RegistryUnavailable: "
 
 F = TypeVar("F", bound=Callable[..., Awaitable[Any]])
@@ -37,22 +37,22 @@ def status_of(err: Exception) -> tuple[grpc.StatusCode, str]:
         full = err.errno in (errno.ENOSPC, errno.EDQUOT)
         text = "the disk of the image store is full: free some space, or run ctl image prune" if full else str(err)
         return (grpc.StatusCode.RESOURCE_EXHAUSTED if full else grpc.StatusCode.INTERNAL), text
-    return next(code for kind, code in _WIRE if isinstance(err, kind)), str(err)
+    return next(code for kind, code in _STATUS_CODES if isinstance(err, kind)), str(err)
 
 
 def answers(handler: F) -> F:
     """Decorate an rpc of ``knarr.images.v1.Images``."""
-    return _answers(handler, cri=False)
+    return _translate(handler, cri=False)
 
 
 def answers_cri(handler: F) -> F:
     """Decorate a CRI rpc: for an unavailable registry it returns code UNKNOWN with the prefix that kubelets expect."""
-    return _answers(handler, cri=True)
+    return _translate(handler, cri=True)
 
 
-def _answers(handler: F, cri: bool) -> F:
+def _translate(handler: F, cri: bool) -> F:
     @functools.wraps(handler)
-    async def answer(self: Any, request: Any, context: grpc.aio.ServicerContext) -> Any:
+    async def wrapper(self: Any, request: Any, context: grpc.aio.ServicerContext) -> Any:
         try:
             return await handler(self, request, context)
         except (errors.ImageError, OSError) as err:
@@ -62,4 +62,4 @@ def _answers(handler: F, cri: bool) -> F:
             context.set_trailing_metadata(((ERROR_KEY, type(err).__name__),))
             await context.abort(code, text)
 
-    return cast(F, answer)
+    return cast(F, wrapper)

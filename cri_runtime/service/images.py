@@ -38,7 +38,7 @@ class ImageSubsystem:
 
 @asynccontextmanager
 async def open_images(root: Path, registries: Path | None = None) -> AsyncIterator[ImageSubsystem]:
-    """Open the image store below ``root`` and what works on it, for the length of the block.
+    """Open the image store below ``root`` and the objects that use it, for the duration of the block.
 
     ``registries`` is the ``--registries`` file. Raises RegistriesFileError, OSError, ValueError.
     """

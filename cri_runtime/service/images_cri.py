@@ -42,19 +42,19 @@ class ImageService(runtime_pb2_grpc.ImageServiceServicer):
         self, request: pb.ListImagesRequest, context: grpc.aio.ServicerContext
     ) -> pb.ListImagesResponse:
         """List all images, or the one that the filter names."""
-        return pb.ListImagesResponse(images=self._selected(request.filter))
+        return pb.ListImagesResponse(images=self._select(request.filter))
 
     @answers_cri
     async def StreamImages(self, request: pb.StreamImagesRequest, context: grpc.aio.ServicerContext) -> None:
         """Like ListImages, in batches."""
-        images = self._selected(request.filter)
+        images = self._select(request.filter)
         for start in range(0, len(images), _STREAM_BATCH):
             await context.write(pb.StreamImagesResponse(images=images[start : start + _STREAM_BATCH]))
 
-    def _selected(self, wanted: pb.ImageFilter) -> list[pb.Image]:
-        if not wanted.image.image:
+    def _select(self, image_filter: pb.ImageFilter) -> list[pb.Image]:
+        if not image_filter.image.image:
             return self._messages(self._store.images())
-        match = self._maybe(wanted.image.image)
+        match = self._find(image_filter.image.image)
         return self._messages([match] if match else [])
 
     def _messages(self, images: list[Image]) -> list[pb.Image]:
@@ -66,7 +66,7 @@ class ImageService(runtime_pb2_grpc.ImageServiceServicer):
                 message.pinned = message.id in needed
         return messages
 
-    def _maybe(self, reference: str) -> Image | None:
+    def _find(self, reference: str) -> Image | None:
         try:
             return self._store.get(reference)
         except ImageNotFound:
@@ -77,7 +77,7 @@ class ImageService(runtime_pb2_grpc.ImageServiceServicer):
         self, request: pb.ImageStatusRequest, context: grpc.aio.ServicerContext
     ) -> pb.ImageStatusResponse:
         """Return one image by any of its names. If it is not on the node, succeed without an image."""
-        image = self._maybe(_named(request.image))
+        image = self._find(_named(request.image))
         if image is None:
             return pb.ImageStatusResponse()
         info = {"info": _details(self._store, image)} if request.verbose else {}
@@ -97,12 +97,12 @@ class ImageService(runtime_pb2_grpc.ImageServiceServicer):
 
         CRI clients remove images to free disk space. So also remove build cache entries that no other image uses.
         """
-        image = self._maybe(_named(request.image))
+        image = self._find(_named(request.image))
         if image is not None:
             others = [other for other in self._store.images() if other.id != image.id]
             if self._cache is not None:
-                kept = {layer.chain_id for other in others for layer in other.layers}
-                await asyncio.to_thread(self._cache.forget_unused, kept)
+                in_use = {layer.chain_id for other in others for layer in other.layers}
+                await asyncio.to_thread(self._cache.forget_unused, in_use)
             await self._store.remove_image(image)
         return pb.RemoveImageResponse()
 
@@ -124,7 +124,7 @@ class ImageService(runtime_pb2_grpc.ImageServiceServicer):
 def to_message(image: Image) -> pb.Image:
     """An image as a CRI message. Its user is a number or a name, never both.
 
-    Images that were built, loaded or tagged here are pinned, so that a kubelet does not remove them from a full disk.
+    Images that were built, loaded or tagged locally are pinned, so that a kubelet's garbage collection keeps them.
     """
     user = image.config.user.partition(":")[0]
     message = pb.Image(
@@ -143,7 +143,7 @@ def to_message(image: Image) -> pb.Image:
 
 def _named(spec: pb.ImageSpec) -> str:
     if not spec.image:
-        raise ImageInputError("image.image is empty: give a name or an id")
+        raise ImageInputError("image.image is empty: specify a name or an id")
     return spec.image
 
 

@@ -1,4 +1,4 @@
-"""``knarr.images.v1.Images``: docker's image commands as rpcs. Only translates messages."""
+"""``knarr.images.v1.Images``: Docker's image commands as RPCs. Only translates messages."""
 
 import asyncio
 import json
@@ -148,14 +148,14 @@ class Images(images_pb2_grpc.ImagesServicer):
     ) -> pb.ListBuildCacheResponse:
         """List the records of the build cache, and the cache mounts."""
         shared = {None, *(layer.chain_id for image in self._store.images() for layer in image.layers)}
-        answer = pb.ListBuildCacheResponse()
+        response = pb.ListBuildCacheResponse()
         for key, record, used_s in await asyncio.to_thread(lambda: list(self._builder.cache.records())):
             snapshot = self._store.snapshots.get(record.chain_id) if record.chain_id else None
             size = snapshot.size_bytes if snapshot else 0
-            answer.entries.add(id=key, is_shared=record.chain_id in shared, size_bytes=size, used_s=int(used_s))
+            response.entries.add(id=key, is_shared=record.chain_id in shared, size_bytes=size, used_s=int(used_s))
         for name, size, used_s in await asyncio.to_thread(self._builder.cache_mounts.sizes):
-            answer.entries.add(id=name, is_mount=True, size_bytes=size, used_s=int(used_s))
-        return answer
+            response.entries.add(id=name, is_mount=True, size_bytes=size, used_s=int(used_s))
+        return response
 
     @answers
     async def Pull(self, request: pb.PullRequest, context: grpc.aio.ServicerContext) -> None:
@@ -211,7 +211,7 @@ class Images(images_pb2_grpc.ImagesServicer):
         """Build an image. Streams a line per step; the last message has the id."""
         first = await anext(aiter(requests), pb.BuildRequest())
         if first.WhichOneof("message") != "start":
-            raise ImageInputError("the first message of Build is start")
+            raise ImageInputError("the first message of Build must be start")
         scratch = self._store.blobs.scratch()
         try:
             await _spool(scratch, (message.context async for message in requests))
@@ -232,7 +232,7 @@ class Images(images_pb2_grpc.ImagesServicer):
         """The request with a handler for failing commands: it opens a shell and sends its URL to the client."""
         streaming = self._streaming
         if streaming is None:
-            raise ImageInputError("this runtime serves images only: it has no shells")
+            raise ImageInputError("this runtime serves images only: it cannot open shells")
 
         async def on_error(open_shell: OpenShell) -> None:
             shell, taken = await open_shell(), asyncio.Event()
@@ -275,14 +275,14 @@ class Images(images_pb2_grpc.ImagesServicer):
     async def Save(self, request: pb.SaveRequest, context: grpc.aio.ServicerContext) -> None:
         """Save images as an archive, sent in chunks."""
         if not request.images:
-            raise ImageInputError("name at least one image to save")
+            raise ImageInputError("specify at least one image to save")
         docker = request.format == pb.SaveRequest.DOCKER_ARCHIVE
         if docker and request.referrers:
-            raise ImageInputError("a docker archive holds no referrers: save an OCI archive or layout")
-        chosen = archive.choose(self._store, request.images, request.referrers)
-        async with self._store.holding(digest for named in chosen for digest in named.digests):
-            chunks = archive.save(self._store, chosen, docker)
-            while data := await asyncio.to_thread(_joined, chunks):
+            raise ImageInputError("a docker archive cannot hold referrers: save an OCI archive or layout")
+        selected = archive.choose(self._store, request.images, request.referrers)
+        async with self._store.holding(digest for named in selected for digest in named.digests):
+            chunks = archive.save(self._store, selected, docker)
+            while data := await asyncio.to_thread(_read_batch, chunks):
                 await context.write(pb.Chunk(data=data))
 
     @answers
@@ -291,7 +291,7 @@ class Images(images_pb2_grpc.ImagesServicer):
         image = self._store.get(request.image)
         async with self._store.holding(layer.chain_id for layer in image.layers):
             chunks = export(await self._store.lower_dirs(image.id))
-            while data := await asyncio.to_thread(_joined, chunks):
+            while data := await asyncio.to_thread(_read_batch, chunks):
                 await context.write(pb.Chunk(data=data))
 
     @answers
@@ -309,7 +309,7 @@ class Images(images_pb2_grpc.ImagesServicer):
         """Create an image from the changes of a container."""
         upper, new = Path(request.upper), _new_image(request.image)
         if not upper.is_absolute():
-            raise ImageInputError("upper is the absolute path of a container's upper directory")
+            raise ImageInputError("upper must be the absolute path of a container's upper directory")
         return self._message(await commit(self._store, request.base, upper, request.mount_points, request.config, new))
 
     @answers
@@ -317,7 +317,7 @@ class Images(images_pb2_grpc.ImagesServicer):
         """Create an image from an archive of files."""
         first = await anext(aiter(requests), pb.ImportRequest())
         if first.WhichOneof("message") != "start":
-            raise ImageInputError("the first message of Import is start")
+            raise ImageInputError("the first message of Import must be start")
         start, blobs = first.start, self._store.blobs
         scratch = blobs.scratch()
         try:
@@ -371,7 +371,7 @@ async def _spool(path: Path, chunks: AsyncIterator[bytes]) -> None:
             await asyncio.to_thread(file.write, chunk)
 
 
-def _joined(chunks: Iterator[bytes]) -> bytes:
+def _read_batch(chunks: Iterator[bytes]) -> bytes:
     """Join the next chunks to about a megabyte; empty at the end."""
     data = bytearray()
     for chunk in chunks:
@@ -410,12 +410,12 @@ def _host(text: str) -> tuple[str, str]:
     with suppress(ValueError):
         if name.split() == [name] and text.isprintable() and "%" not in address:
             return name, str(ip_address(address.removeprefix("[").removesuffix("]")))
-    raise ImageInputError(f"invalid host {json.dumps(text)}: write NAME=ADDRESS, such as db=10.0.0.5")
+    raise ImageInputError(f"invalid host {json.dumps(text)}: use NAME=ADDRESS, such as db=10.0.0.5")
 
 
 def _network(text: str) -> str:
     if text not in ("", *NETWORKS):
-        raise ImageInputError(f'a build\'s network is {", ".join(NETWORKS)}, not "{text}"')
+        raise ImageInputError(f'a build\'s network must be one of {", ".join(NETWORKS)}, not "{text}"')
     return text or "default"
 
 
@@ -444,15 +444,15 @@ def _referrer(descriptor: Descriptor) -> pb.Referrer:
 def _narrow(image: pb.Image, text: str) -> pb.Image | None:
     """The image with only the names that match ``text``; None if there are none."""
     try:
-        wanted = parse(text)
+        reference = parse(text)
     except InvalidReference:
         return None
-    exact = wanted.tag or wanted.digest
+    exact = reference.tag or reference.digest
 
-    def means(name: str) -> bool:
-        return name == str(wanted) if exact else parse(name).name == wanted.name
+    def matches(name: str) -> bool:
+        return name == str(reference) if exact else parse(name).name == reference.name
 
-    tags, digests = [*filter(means, image.repo_tags)], [*filter(means, image.repo_digests)]
+    tags, digests = [*filter(matches, image.repo_tags)], [*filter(matches, image.repo_digests)]
     if not tags and not digests:
         return None
     narrowed = pb.Image()

@@ -22,7 +22,7 @@ TIMED = {
     "RemoveContainer": ("container_remove", "Time to remove a container."),
     "ListContainers": ("container_list", "Time to list containers."),
 }
-"""The calls that are timed, and the names and meanings of their metrics."""
+"""The calls that are timed, and the names and help texts of their metrics."""
 LISTS = ("ListPodSandbox", "ListContainers")
 """Their metrics have no label for the runtime."""
 BUCKETS_S = (0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0)
@@ -46,24 +46,24 @@ class Measures:
 
     async def describe(self, text: Text, server: http2.Server) -> None:
         """Add the metrics to a page."""
-        for call, (name, meaning) in TIMED.items():
+        for call, (name, help_text) in TIMED.items():
             label = "" if call in LISTS else 'runtime="knarr"'
-            text.histogram(f"containerd_cri_{name}_seconds", meaning, self._durations[call], label)
+            text.histogram(f"containerd_cri_{name}_seconds", help_text, self._durations[call], label)
         pulls = server.handled[PULL]
         succeeded = pulls[grpc.StatusCode.OK.value[0]]
-        meaning = "Image pulls by their outcome."
-        text.counter("containerd_cri_image_pulls_total", meaning, succeeded, status="success")
-        text.counter("containerd_cri_image_pulls_total", meaning, sum(pulls) - succeeded, status="failure")
-        under_way = server.under_way()[PULL]
-        text.gauge("containerd_cri_in_progress_image_pulls_total", "Image pulls in progress.", under_way)
+        help_text = "Image pulls by their outcome."
+        text.counter("containerd_cri_image_pulls_total", help_text, succeeded, status="success")
+        text.counter("containerd_cri_image_pulls_total", help_text, sum(pulls) - succeeded, status="failure")
+        in_flight = server.under_way()[PULL]
+        text.gauge("containerd_cri_in_progress_image_pulls_total", "Image pulls in progress.", in_flight)
         tell_calls(text, server, self._methods)
 
 
 def _timed(call: Call, durations: Histogram) -> Call:
     async def timed(request: Any, context: Any) -> Any:
-        began = time.perf_counter()
-        answer = await call(request, context)
-        durations.observe(time.perf_counter() - began)
-        return answer
+        start = time.perf_counter()
+        response = await call(request, context)
+        durations.observe(time.perf_counter() - start)
+        return response
 
     return timed

@@ -15,8 +15,8 @@ from protos.knarr.pods_pb2_grpc import PodsServicer
 class PodsService(PodsServicer):
     """``knarr.pods.v1.Pods``, see pods.proto."""
 
-    def __init__(self, world: World, sandboxes: Sandboxes) -> None:
-        self._world, self._sandboxes = world, sandboxes
+    def __init__(self, runtime: World, sandboxes: Sandboxes) -> None:
+        self._runtime, self._sandboxes = runtime, sandboxes
 
     @translated
     async def SetNetwork(
@@ -31,5 +31,5 @@ class PodsService(PodsServicer):
         self, request: pods_pb2.SetLimitsRequest, context: grpc.aio.ServicerContext
     ) -> pods_pb2.SetLimitsResponse:
         """Set the limits that the containers of a sandbox share."""
-        limit_pod(self._world, request.pod_sandbox_id, request.resources)
+        limit_pod(self._runtime, request.pod_sandbox_id, request.resources)
         return pods_pb2.SetLimitsResponse()

@@ -10,7 +10,7 @@ from protos.knarr import images_pb2 as pb
 Offer = Callable[[pb.Progress], None]
 
 
-class _Latest:
+class _CoalescingQueue:
     """A queue that keeps only the newest state of each blob, but every line of text."""
 
     def __init__(self) -> None:
@@ -27,7 +27,7 @@ class _Latest:
         self._changed.set()
 
     def close(self) -> None:
-        """End the iteration after the messages that wait."""
+        """End the iteration after the pending messages."""
         self._closed = True
         self._changed.set()
 
@@ -47,7 +47,7 @@ async def stream_progress(context: grpc.aio.ServicerContext, operation: Callable
 
     Raises the operation's error unchanged. If the client disconnects, the operation is cancelled.
     """
-    mailbox = _Latest()
+    mailbox = _CoalescingQueue()
 
     async def work() -> str | Exception:
         """Return the operation's error instead of raising it: in the task group it would cancel a write to the

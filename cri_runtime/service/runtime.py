@@ -65,7 +65,7 @@ class RuntimeService(RuntimeServiceServicer):
     """See runtime.proto for each rpc."""
 
     def __init__(self, parts: Parts) -> None:
-        self._world = parts.world
+        self._runtime = parts.world
         self._sandboxes = parts.sandboxes
         self._containers = parts.containers
         self._execs = parts.execs
@@ -89,7 +89,7 @@ class RuntimeService(RuntimeServiceServicer):
         """Return the conditions RuntimeReady and NetworkReady, and the runtime's features."""
         response = cri.StatusResponse()
         response.status.conditions.add(type="RuntimeReady", status=True)
-        ready, reason, message = self._world.network.ready()
+        ready, reason, message = self._runtime.network.ready()
         response.status.conditions.add(type="NetworkReady", status=ready, reason=reason, message=message)
         for name in HANDLERS:
             handler = response.runtime_handlers.add(name=name)
@@ -97,7 +97,7 @@ class RuntimeService(RuntimeServiceServicer):
             handler.features.user_namespaces = USER_NAMESPACES
         response.features.supplemental_groups_policy = True
         if request.verbose:
-            details = {"cgroups": self._world.cgroups.version, "apparmor": self._world.apparmor.describe()}
+            details = {"cgroups": self._runtime.cgroups.version, "apparmor": self._runtime.apparmor.describe()}
             response.info["config"] = json.dumps({**self._config, **details})
         return response
 
@@ -111,9 +111,9 @@ class RuntimeService(RuntimeServiceServicer):
     async def UpdateRuntimeConfig(
         self, request: cri.UpdateRuntimeConfigRequest, context: grpc.aio.ServicerContext
     ) -> cri.UpdateRuntimeConfigResponse:
-        """Take the range of pod addresses that the control plane gives this node, if no flag sets it."""
+        """Accept the pod CIDR that the control plane assigns to this node, if no flag sets it."""
         if pod_cidr := request.runtime_config.network_config.pod_cidr:
-            await self._world.network.assign(pod_cidr.partition(",")[0])
+            await self._runtime.network.assign(pod_cidr.partition(",")[0])
         return cri.UpdateRuntimeConfigResponse()
 
     # --- sandboxes
@@ -148,13 +148,13 @@ class RuntimeService(RuntimeServiceServicer):
         self, request: cri.PodSandboxStatusRequest, context: grpc.aio.ServicerContext
     ) -> cri.PodSandboxStatusResponse:
         """Return the status of one sandbox and of its containers."""
-        sandbox = self._world.sandbox(request.pod_sandbox_id)
+        sandbox = self._runtime.sandbox(request.pod_sandbox_id)
         response = cri.PodSandboxStatusResponse(status=views.sandbox_status(sandbox.record), timestamp=time.time_ns())
-        records = [container.record for container in self._world.containers_of(sandbox.record.id)]
+        records = [container.record for container in self._runtime.containers_of(sandbox.record.id)]
         response.containers_statuses.extend(views.statuses(records))
         if request.verbose:
             pid = sandbox.supervisor.pid if sandbox.supervisor else 0
-            state = str(self._world.sandbox_state(sandbox.record.id))
+            state = str(self._runtime.sandbox_state(sandbox.record.id))
             response.info["info"] = json.dumps({"pid": pid, "state": state, "config": str(sandbox.record.message)})
         return response
 
@@ -173,9 +173,9 @@ class RuntimeService(RuntimeServiceServicer):
         for chunk in _chunks(self._sandbox_items(request.filter)):
             yield cri.StreamPodSandboxesResponse(pod_sandboxes=chunk)
 
-    def _sandbox_items(self, wanted: cri.PodSandboxFilter) -> list[cri.PodSandbox]:
-        items = [views.sandbox_item(sandbox.record) for sandbox in self._world.sandboxes.values()]
-        return _matching(items, wanted, views.matches_sandbox)
+    def _sandbox_items(self, item_filter: cri.PodSandboxFilter) -> list[cri.PodSandbox]:
+        items = [views.sandbox_item(sandbox.record) for sandbox in self._runtime.sandboxes.values()]
+        return _matching(items, item_filter, views.matches_sandbox)
 
     @translated
     async def UpdatePodSandboxResources(
@@ -193,7 +193,7 @@ class RuntimeService(RuntimeServiceServicer):
         self, request: cri.CreateContainerRequest, context: grpc.aio.ServicerContext
     ) -> cri.CreateContainerResponse:
         """Create a container in a ready sandbox."""
-        container_id = await create_container(self._world, request.pod_sandbox_id, request.config)
+        container_id = await create_container(self._runtime, request.pod_sandbox_id, request.config)
         return cri.CreateContainerResponse(container_id=container_id)
 
     @translated
@@ -236,23 +236,23 @@ class RuntimeService(RuntimeServiceServicer):
         for chunk in _chunks(self._container_items(request.filter)):
             yield cri.StreamContainersResponse(containers=chunk)
 
-    def _container_items(self, wanted: cri.ContainerFilter) -> list[cri.Container]:
-        items = [views.container_item(container.record) for container in self._world.containers.values()]
-        return _matching(items, wanted, views.matches_container)
+    def _container_items(self, item_filter: cri.ContainerFilter) -> list[cri.Container]:
+        items = [views.container_item(container.record) for container in self._runtime.containers.values()]
+        return _matching(items, item_filter, views.matches_container)
 
     @translated
     async def ContainerStatus(
         self, request: cri.ContainerStatusRequest, context: grpc.aio.ServicerContext
     ) -> cri.ContainerStatusResponse:
         """Return the status of one container."""
-        record = self._world.container(request.container_id).record
+        record = self._runtime.container(request.container_id).record
         response = cri.ContainerStatusResponse(status=views.container_status(record))
         if request.verbose:
             info = {
                 "pid": record.status.pid,
                 "sandboxID": record.sandbox_id,
                 "cgroup": record.cgroup,
-                "spec": read_spec(self._world.container_home(record.id)),
+                "spec": read_spec(self._runtime.container_home(record.id)),
             }
             response.info["info"] = json.dumps({**info, "status": asdict(record.status)})
         return response
@@ -262,7 +262,7 @@ class RuntimeService(RuntimeServiceServicer):
         self, request: cri.UpdateContainerResourcesRequest, context: grpc.aio.ServicerContext
     ) -> cri.UpdateContainerResourcesResponse:
         """Change a container's limits."""
-        await update_resources(self._world, request.container_id, request.linux)
+        await update_resources(self._runtime, request.container_id, request.linux)
         return cri.UpdateContainerResourcesResponse()
 
     @translated
@@ -277,7 +277,7 @@ class RuntimeService(RuntimeServiceServicer):
 
     @translated
     async def ExecSync(self, request: cri.ExecSyncRequest, context: grpc.aio.ServicerContext) -> cri.ExecSyncResponse:
-        """Run a command to its end."""
+        """Run a command to completion."""
         options = exec_options(context.invocation_metadata() or ())
         result = await self._execs.sync(request.container_id, list(request.cmd), request.timeout, options)
         return cri.ExecSyncResponse(stdout=result.stdout, stderr=result.stderr, exit_code=result.exit_code)
@@ -285,42 +285,42 @@ class RuntimeService(RuntimeServiceServicer):
     @translated
     async def Exec(self, request: cri.ExecRequest, context: grpc.aio.ServicerContext) -> cri.ExecResponse:
         """Return a URL at which a command runs with streams."""
-        wanted = _streams(request)
-        container_id = self._execs.require_running(_given(request.container_id, "container_id")).record.id
+        streams = _streams(request)
+        container_id = self._execs.require_running(_require(request.container_id, "container_id")).record.id
         if not request.cmd:
             raise InvalidConfig("cmd", "must name a program")
         options = exec_options(context.invocation_metadata() or ())
 
         async def opener() -> ExecSession:
-            return await self._execs.open(container_id, list(request.cmd), tty=request.tty, options=options, **wanted)
+            return await self._execs.open(container_id, list(request.cmd), tty=request.tty, options=options, **streams)
 
         if is_at_once(context.invocation_metadata() or ()):
             session = await opener()
-            url = self._streaming.exec_url(_kept(session), tty=request.tty, **wanted)
+            url = self._streaming.exec_url(_opener_for(session), tty=request.tty, **streams)
             return cri.ExecResponse(url=f"{url}#{session.pid}")
-        return cri.ExecResponse(url=self._streaming.exec_url(opener, tty=request.tty, **wanted))
+        return cri.ExecResponse(url=self._streaming.exec_url(opener, tty=request.tty, **streams))
 
     @translated
     async def Attach(self, request: cri.AttachRequest, context: grpc.aio.ServicerContext) -> cri.AttachResponse:
         """Return a URL to a container's own streams. A CREATED container can be attached to as well, without stdin."""
-        wanted = _streams(request)
-        container = self._world.container(_given(request.container_id, "container_id"))
+        streams = _streams(request)
+        container = self._runtime.container(_require(request.container_id, "container_id"))
         if container.record.status.state == "created" and not request.stdin:
-            opener = _kept(self._execs.attach_early(container, stdout=request.stdout, stderr=request.stderr))
+            opener = _opener_for(self._execs.attach_early(container, stdout=request.stdout, stderr=request.stderr))
         elif is_at_once(context.invocation_metadata() or ()):
-            opener = _kept(await self._execs.attach(container.record.id, patient=True, **wanted))
+            opener = _opener_for(await self._execs.attach(container.record.id, patient=True, **streams))
         else:
             opener = functools.partial(
-                self._execs.attach, self._execs.require_running(container.record.id).record.id, **wanted
+                self._execs.attach, self._execs.require_running(container.record.id).record.id, **streams
             )
-        return cri.AttachResponse(url=self._streaming.attach_url(opener, tty=request.tty, **wanted))
+        return cri.AttachResponse(url=self._streaming.attach_url(opener, tty=request.tty, **streams))
 
     @translated
     async def PortForward(
         self, request: cri.PortForwardRequest, context: grpc.aio.ServicerContext
     ) -> cri.PortForwardResponse:
         """Return a URL at which connections to the pod's ports are forwarded."""
-        sandbox = self._world.sandbox(_given(request.pod_sandbox_id, "pod_sandbox_id"))
+        sandbox = self._runtime.sandbox(_require(request.pod_sandbox_id, "pod_sandbox_id"))
         require_ready(sandbox.record)
         dialer = functools.partial(self._execs.dial, sandbox.record.id)
         return cri.PortForwardResponse(url=self._streaming.port_forward_url(dialer, list(request.port)))
@@ -332,7 +332,7 @@ class RuntimeService(RuntimeServiceServicer):
         self, request: cri.ContainerStatsRequest, context: grpc.aio.ServicerContext
     ) -> cri.ContainerStatsResponse:
         """Return the resource usage of one container."""
-        container = self._world.container(request.container_id)
+        container = self._runtime.container(request.container_id)
         return cri.ContainerStatsResponse(stats=await self._stats.container(container))
 
     @translated
@@ -352,17 +352,17 @@ class RuntimeService(RuntimeServiceServicer):
         for container in self._running_containers(request.filter):
             yield cri.StreamContainerStatsResponse(container_stats=[await self._stats.container(container)])
 
-    def _running_containers(self, asked: cri.ContainerStatsFilter) -> list[Container]:
-        wanted = cri.ContainerFilter(
-            id=asked.id,
-            pod_sandbox_id=asked.pod_sandbox_id,
-            label_selector=asked.label_selector,
+    def _running_containers(self, stats_filter: cri.ContainerStatsFilter) -> list[Container]:
+        item_filter = cri.ContainerFilter(
+            id=stats_filter.id,
+            pod_sandbox_id=stats_filter.pod_sandbox_id,
+            label_selector=stats_filter.label_selector,
             state=cri.ContainerStateValue(state=cri.CONTAINER_RUNNING),
         )
         return [
             c
-            for c in self._world.containers.values()
-            if views.matches_container(views.container_item(c.record), wanted)
+            for c in self._runtime.containers.values()
+            if views.matches_container(views.container_item(c.record), item_filter)
         ]
 
     @translated
@@ -370,7 +370,7 @@ class RuntimeService(RuntimeServiceServicer):
         self, request: cri.PodSandboxStatsRequest, context: grpc.aio.ServicerContext
     ) -> cri.PodSandboxStatsResponse:
         """Return the resource usage of one pod."""
-        sandbox = self._world.sandbox(request.pod_sandbox_id)
+        sandbox = self._runtime.sandbox(request.pod_sandbox_id)
         return cri.PodSandboxStatsResponse(stats=await self._stats.sandbox(sandbox))
 
     @translated
@@ -390,14 +390,16 @@ class RuntimeService(RuntimeServiceServicer):
         for sandbox in self._ready_sandboxes(request.filter):
             yield cri.StreamPodSandboxStatsResponse(pod_sandbox_stats=[await self._stats.sandbox(sandbox)])
 
-    def _ready_sandboxes(self, asked: cri.PodSandboxStatsFilter) -> list[Sandbox]:
-        wanted = cri.PodSandboxFilter(
-            id=asked.id,
-            label_selector=asked.label_selector,
+    def _ready_sandboxes(self, stats_filter: cri.PodSandboxStatsFilter) -> list[Sandbox]:
+        item_filter = cri.PodSandboxFilter(
+            id=stats_filter.id,
+            label_selector=stats_filter.label_selector,
             state=cri.PodSandboxStateValue(state=cri.SANDBOX_READY),
         )
         return [
-            s for s in self._world.sandboxes.values() if views.matches_sandbox(views.sandbox_item(s.record), wanted)
+            s
+            for s in self._runtime.sandboxes.values()
+            if views.matches_sandbox(views.sandbox_item(s.record), item_filter)
         ]
 
     async def ListMetricDescriptors(
@@ -430,16 +432,16 @@ class RuntimeService(RuntimeServiceServicer):
         self, request: cri.GetEventsRequest, context: grpc.aio.ServicerContext
     ) -> AsyncIterator[cri.ContainerEventResponse]:
         """Stream the events of sandboxes and containers from now on."""
-        async for event in self._world.events.subscribe():
+        async for event in self._runtime.events.subscribe():
             response = cri.ContainerEventResponse(
                 container_id=event.id,
                 container_event_type=int(event.kind),  # type: ignore[arg-type]
                 created_at=event.at,
             )
-            sandbox = self._world.sandboxes.get(event.sandbox_id)
+            sandbox = self._runtime.sandboxes.get(event.sandbox_id)
             if sandbox and not (event.kind is Kind.DELETED and event.id == event.sandbox_id):
                 response.pod_sandbox_status.CopyFrom(views.sandbox_status(sandbox.record))
-            records = [container.record for container in self._world.containers_of(event.sandbox_id)]
+            records = [container.record for container in self._runtime.containers_of(event.sandbox_id)]
             response.containers_statuses.extend(views.statuses(records))
             yield response
 
@@ -447,33 +449,33 @@ class RuntimeService(RuntimeServiceServicer):
 def _streams(request: cri.ExecRequest | cri.AttachRequest) -> dict[str, bool]:
     """The requested streams. Raises InvalidConfig."""
     if not (request.stdin or request.stdout or request.stderr):
-        raise InvalidConfig("stdin, stdout, stderr", "at least one must be asked for")
+        raise InvalidConfig("stdin, stdout, stderr", "at least one must be requested")
     if request.tty and request.stderr:
-        raise InvalidConfig("stderr", "a terminal has only one output: ask for stdout alone")
+        raise InvalidConfig("stderr", "a terminal has only one output: request only stdout")
     return {"stdin": request.stdin, "stdout": request.stdout, "stderr": request.stderr}
 
 
-def _kept(session: Session) -> Opener:
-    """An opener for a session that is open already. The session is closed if no client comes while its URL is valid."""
-    forget = asyncio.get_running_loop().call_later(TOKEN_TTL_S, session.close)
+def _opener_for(session: Session) -> Opener:
+    """An opener for a session that is already open. It is closed if no client connects while its URL is valid."""
+    expiry = asyncio.get_running_loop().call_later(TOKEN_TTL_S, session.close)
 
     async def opener() -> Session:
-        forget.cancel()
+        expiry.cancel()
         return session
 
     return opener
 
 
-def _given(value: str, field: str) -> str:
+def _require(value: str, field: str) -> str:
     if not value:
         raise InvalidConfig(field, "must be set")
     return value
 
 
-def _matching(items: list[T], wanted: F, matches: Callable[[T, F], bool]) -> list[T]:
+def _matching(items: list[T], item_filter: F, matches: Callable[[T, F], bool]) -> list[T]:
     """The items that match the filter. An empty filter, the usual case, skips the check of each item: with hundreds of
-    items it would take longer than the rest of the answer."""
-    return [item for item in items if matches(item, wanted)] if wanted.ByteSize() else items
+    items it would take longer than the rest of the response."""
+    return [item for item in items if matches(item, item_filter)] if item_filter.ByteSize() else items
 
 
 def _chunks(items: list[T]) -> Iterator[list[T]]:

@@ -52,7 +52,7 @@ class Tokens:
         """Create a token for ``target``. Raises TooManyPending."""
         self._expire()
         if len(self._pending) >= PENDING:
-            raise TooManyPending(f"{PENDING} streams wait for their clients: try again in a minute")
+            raise TooManyPending(f"{PENDING} streams are waiting for their clients: try again in a minute")
         token = secrets.token_urlsafe(16)
         self._pending[token] = (self._clock() + TOKEN_TTL_S, kind, target)
         return token
@@ -60,8 +60,8 @@ class Tokens:
     def take(self, kind: str, token: str) -> Target | None:
         """The target of a token, which becomes invalid. None if it is unknown, used, expired or of another kind."""
         self._expire()
-        _, meant_for, target = self._pending.get(token, (0.0, "", None))
-        if target is None or meant_for != kind:
+        _, token_kind, target = self._pending.get(token, (0.0, "", None))
+        if target is None or token_kind != kind:
             return None
         del self._pending[token]
         return target
@@ -97,7 +97,7 @@ class StreamingServer:
         self._port = self._server.sockets[0].getsockname()[1]
 
     async def aclose(self) -> None:
-        """Stop listening and end every stream."""
+        """Stop listening and close every stream."""
         if self._server is not None:
             self._server.close()
         for connection in self._connections:
@@ -127,7 +127,7 @@ class StreamingServer:
     # --- connections -------------------------------------------------------------------------------------------------
 
     def _accept(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        # With keepalive the kernel detects a client whose machine has vanished.
+        # With keepalive the kernel detects a client whose host has disappeared.
         writer.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
         task = asyncio.get_running_loop().create_task(self._serve_connection(reader, writer), name="stream")
         self._connections.add(task)
@@ -139,7 +139,7 @@ class StreamingServer:
             log.error("a stream failed", exc_info=err)
 
     async def _serve_connection(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        """Serve one client. Its errors end only its own connection."""
+        """Serve one client. Its errors close only its own connection."""
         try:
             async with asyncio.timeout(HEAD_TIMEOUT_S):
                 request = await read_request(reader)
@@ -148,7 +148,7 @@ class StreamingServer:
                     await self._serve_request(Connection(request, reader, writer, idle))
         except* BadRequest as group:
             writer.write(response(400, body=f"{group.exceptions[0]}\n"))
-        except* OSError as group:  # the client left, or took too long (TimeoutError is one)
+        except* OSError as group:  # the client disconnected, or timed out (TimeoutError is an OSError)
             log.debug("stream ended", extra={"cause": repr(group.exceptions)})
         finally:
             writer.close()
@@ -160,7 +160,7 @@ class StreamingServer:
             return connection.answer(405, [("Allow", "GET, POST")])
         target = self._tokens.take(kind, token)
         if target is None:
-            return connection.answer(404, body="no such stream: its URL is good once, for a minute\n")
+            return connection.answer(404, body="no such stream: its URL is valid once, for a minute\n")
         if isinstance(target, Command):
             return await connection.serve_command(target)
         return await connection.serve_forward(target)

@@ -101,30 +101,30 @@ def container_status(record: ContainerRecord) -> cri.ContainerStatus:
 
 
 def named(image: cri.ImageSpec) -> cri.ImageSpec:
-    """An image with its full name, if the client says what the user called it: kubelets create containers by id."""
-    shown = cri.ImageSpec()
-    shown.CopyFrom(image)
+    """An image with its full name, if the client passed the user's name for it: kubelets create containers by id."""
+    result = cri.ImageSpec()
+    result.CopyFrom(image)
     with suppress(InvalidReference):
-        shown.image = str(normalize(image.user_specified_image)) if image.user_specified_image else image.image
-    return shown
+        result.image = str(normalize(image.user_specified_image)) if image.user_specified_image else image.image
+    return result
 
 
-def matches_sandbox(item: cri.PodSandbox, wanted: cri.PodSandboxFilter) -> bool:
+def matches_sandbox(item: cri.PodSandbox, item_filter: cri.PodSandboxFilter) -> bool:
     """True if the sandbox meets all conditions of the filter."""
     return (
-        item.id.startswith(wanted.id)
-        and (not wanted.HasField("state") or wanted.state.state == item.state)
-        and has_labels(item.labels, wanted.label_selector)
+        item.id.startswith(item_filter.id)
+        and (not item_filter.HasField("state") or item_filter.state.state == item.state)
+        and has_labels(item.labels, item_filter.label_selector)
     )
 
 
-def matches_container(item: cri.Container, wanted: cri.ContainerFilter) -> bool:
+def matches_container(item: cri.Container, item_filter: cri.ContainerFilter) -> bool:
     """True if the container meets all conditions of the filter."""
     return (
-        item.id.startswith(wanted.id)
-        and item.pod_sandbox_id.startswith(wanted.pod_sandbox_id)
-        and (not wanted.HasField("state") or wanted.state.state == item.state)
-        and has_labels(item.labels, wanted.label_selector)
+        item.id.startswith(item_filter.id)
+        and item.pod_sandbox_id.startswith(item_filter.pod_sandbox_id)
+        and (not item_filter.HasField("state") or item_filter.state.state == item.state)
+        and has_labels(item.labels, item_filter.label_selector)
     )
 
 

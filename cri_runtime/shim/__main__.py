@@ -14,20 +14,20 @@ from cri_runtime.shim import birth, init, reaper, zygote
 
 
 def serve_older_supervisor(request: dict) -> None:
-    """Be one process of a container whose supervisor does not fork; see ``pod/interpreter.py``.
+    """Become a process of a container whose supervisor does not fork; see ``pod/interpreter.py``.
 
-    That supervisor adds the volumes itself, and puts its descriptors behind the status socket.
+    That supervisor adds the volumes itself, and passes its descriptors after the status socket.
     """
     spec = birth.read_spec(request["directory"], request.get("process"), request.get("tty", False))
-    given, first = init.Given((), REPORT_FD), REPORT_FD + 1
-    given.users = first if spec["userns"] else -1
+    fds, first = init.Given((), REPORT_FD), REPORT_FD + 1
+    fds.users = first if spec["userns"] else -1
     if "process" in request:
-        given.container = given.processes = first
+        fds.container = fds.processes = first
     else:
-        given.processes = first + bool(spec["userns"]) if spec["pid"] in ("pod", "target") else -1
-        given.keeper = reaper.executable(spec["process"]) if spec["init"] else -1
-    given.status = os.dup(REPORT_FD)
-    init.main(spec, given)
+        fds.processes = first + bool(spec["userns"]) if spec["pid"] in ("pod", "target") else -1
+        fds.keeper = reaper.executable(spec["process"]) if spec["init"] else -1
+    fds.status = os.dup(REPORT_FD)
+    init.main(spec, fds)
 
 
 if __name__ == "__main__":

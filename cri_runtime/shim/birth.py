@@ -23,9 +23,9 @@ if TYPE_CHECKING:
     from cri_runtime.shim.spec import Spec
 
 PATIENCE_S = 10
-"""How long a first process may take until it waits. The supervisor can do nothing else meanwhile."""
+"""How long a first process may take to reach its wait. The supervisor can do nothing else meanwhile."""
 GLANCE_US = 100_000
-"""How often the supervisor checks meanwhile whether somebody has stopped the process."""
+"""How often the supervisor checks meanwhile whether another process has stopped it."""
 STOPPED = "somebody stopped the first process before its program ran"
 
 
@@ -40,14 +40,14 @@ def read_spec(directory: str, process: "dict | None" = None, tty: bool = False) 
     return spec
 
 
-def fork(spec: "Spec", given: init.Given, flags: int = 0) -> tuple:
+def fork(spec: "Spec", fds: init.Given, flags: int = 0) -> tuple:
     """Start a process that runs ``init.py``, in the container's cgroup if that is of v2, and in new namespaces for each
     ``CLONE_NEW*`` in ``flags``. Returns its pid and pidfd. Raises OSError."""
     directory = spec["cgroup"]["directory"]
     with Held(os.open(directory or "/", os.O_RDONLY | os.O_DIRECTORY)) as cgroup:
         pid, pidfd = clone3(flags, cgroup if directory else -1)
         if pid == 0:
-            init.main(spec, given)
+            init.main(spec, fds)
     return pid, pidfd
 
 
@@ -65,26 +65,26 @@ class Newborn:
         self.warnings: list = []
         self.socket, self.theirs = status_socket()
         self.socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVTIMEO, struct.pack("ll", 0, GLANCE_US))
-        # Read no more than one BORN message at a time: what the process reports after that is for :class:`Hearing`.
+        # Read no more than one BORN message at a time: later reports of the process are for :class:`StatusPipe`.
         self._reader = messages.Reader(self.socket, len(messages.BORN), messages.CREDENTIALS_BYTES)
 
     def wait_for_mounts(self) -> None:
-        """Wait until the process has made its root file system. Raises Failure."""
-        self.warnings = self._hear()["warnings"]
+        """Wait until the process has set up its root file system. Raises Failure."""
+        self.warnings = self._receive()["warnings"]
 
     def join_others(self) -> None:
-        """Wait until the process has entered the process namespace of others. From there on a child continues in its
-        place (see ``init.py``), so refer to that child. Raises Failure, OSError."""
-        self._hear()
-        born = self._reader.sender
-        # Fails unless it is a child: others may have sent BORN.
-        os.waitid(os.P_PID, born, os.WEXITED | os.WNOHANG | os.WNOWAIT)
+        """Wait until the process has entered an existing process namespace. From then on a child continues in its
+        place (see ``init.py``), so track that child. Raises Failure, OSError."""
+        self._receive()
+        child_pid = self._reader.sender
+        # Fails unless it is a child: another process may have sent BORN.
+        os.waitid(os.P_PID, child_pid, os.WEXITED | os.WNOHANG | os.WNOWAIT)
         os.close(self.pidfd)
-        self.pid, self.pidfd = born, -1
-        self.pidfd = compat.pidfd_open(born)
+        self.pid, self.pidfd = child_pid, -1
+        self.pidfd = compat.pidfd_open(child_pid)
 
-    def _hear(self) -> dict:
-        end = time.monotonic() + PATIENCE_S
+    def _receive(self) -> dict:
+        deadline = time.monotonic() + PATIENCE_S
         while True:
             try:
                 for message, _ in self._reader.receive():
@@ -97,7 +97,7 @@ class Newborn:
             except BlockingIOError:
                 if was_stopped(self.pid):
                     raise Failure("begin", errno.EINTR, "", STOPPED) from None
-                if time.monotonic() > end:
+                if time.monotonic() > deadline:
                     text = f"the first process does nothing for {PATIENCE_S} s"
                     raise Failure("begin", errno.ETIMEDOUT, "", text) from None
 
@@ -116,7 +116,7 @@ class Newborn:
             pass
 
     def discard(self) -> None:
-        """Kill the process, unless it has ended, and close the supervisor's descriptors."""
+        """Kill the process, unless it has exited, and close the supervisor's descriptors."""
         if self.pid > 0:
             kill(self.pid)  # not by cgroup.kill: Linux 6.18 would then kill at once whatever starts in that cgroup next
             kill(self.pid, os.killpg)
@@ -129,22 +129,21 @@ class Newborn:
 
 
 def status_socket() -> tuple:
-    """A socket pair: the supervisor's end, which tells the sender of each message, and the end for a process to be
-    started."""
-    ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_STREAM)
-    ours.setsockopt(socket.SOL_SOCKET, socket.SO_PASSCRED, 1)
-    return ours, theirs
+    """A socket pair: the supervisor's end, which reports the sender of each message, and the new process's end."""
+    supervisor_end, child_end = socket.socketpair(socket.AF_UNIX, socket.SOCK_STREAM)
+    supervisor_end.setsockopt(socket.SOL_SOCKET, socket.SO_PASSCRED, 1)
+    return supervisor_end, child_end
 
 
 class Home:
-    """The namespaces in which this object was made."""
+    """The namespaces in which this object was created."""
 
     def __init__(self) -> None:
         self.mounts = os.open("/proc/self/ns/mnt", os.O_RDONLY)
         self._others = [os.open(f"/proc/self/ns/{kind}", os.O_RDONLY) for kind in user.KINDS]
 
     def enter(self) -> None:
-        """Leave the pod's namespaces for good. Raises OSError."""
+        """Leave the pod's namespaces permanently. Raises OSError."""
         for fd in (self.mounts, *self._others):
             setns(fd)
 
@@ -154,55 +153,55 @@ class Home:
             os.close(fd)
 
 
-def bear(home: Home, spec: "Spec", user_namespace: int, others: tuple = ()) -> Newborn:
-    """Start the first process of a container, which then goes on by itself until it waits for the start request.
+def bear(host_namespaces: Home, spec: "Spec", user_namespace: int, others: tuple = ()) -> Newborn:
+    """Start the first process of a container, which then continues by itself until it waits for the start request.
 
     ``others``: for a container that joins an existing process namespace, that namespace and its ``/proc``. Raises
     Failure.
     """
-    step, newborn = Steps(), Newborn()
+    step, process = Steps(), Newborn()
     streams: list = []
-    given = init.Given(streams, newborn.theirs.fileno())
-    given.users, given.processes = user_namespace, others[0] if others else -1
-    given.volumes = volumes.plan(spec, *others[1:])
+    fds = init.Given(streams, process.theirs.fileno())
+    fds.users, fds.processes = user_namespace, others[0] if others else -1
+    fds.volumes = volumes.plan(spec, *others[1:])
     try:
         step("open mount sources")
-        for volume in given.volumes:
+        for volume in fds.volumes:
             volume.prepare(user_namespace)
         require_null()
         step("make the streams")
         if spec["tty"]:
-            _terminal(newborn, streams, given.volumes)
+            _terminal(process, streams, fds.volumes)
         else:
-            _pipes(newborn, streams, spec["stdin"])
+            _pipes(process, streams, spec["stdin"])
         user.give_streams(spec, tuple(streams))
         step("begin")
         if spec["init"]:
-            given.keeper = reaper.executable(spec["process"])
+            fds.keeper = reaper.executable(spec["process"])
         own = CLONE_NEWNS | (CLONE_NEWPID if spec["pid"] == "container" else 0)
-        newborn.pid, newborn.pidfd = fork(spec, given, own)
-        newborn.theirs.close()
-        newborn.wait_for_mounts()
+        process.pid, process.pidfd = fork(spec, fds, own)
+        process.theirs.close()
+        process.wait_for_mounts()
         step("run hooks")
-        hooks.run(spec, "prestart", newborn.pid, home.enter)
-        hooks.run(spec, "createRuntime", newborn.pid, home.enter)
-        hooks.run(spec, "createContainer", newborn.pid, lambda: setns(newborn.pidfd, CLONE_NEWNS))
-        newborn.proceed()
+        hooks.run(spec, "prestart", process.pid, host_namespaces.enter)
+        hooks.run(spec, "createRuntime", process.pid, host_namespaces.enter)
+        hooks.run(spec, "createContainer", process.pid, lambda: setns(process.pidfd, CLONE_NEWNS))
+        process.proceed()
         if others:
-            newborn.join_others()
+            process.join_others()
     except BaseException as err:
-        newborn.discard()
+        process.discard()
         raise step.failure(err) from err
     finally:
-        for fd in {*streams, given.keeper} - {-1}:
+        for fd in {*streams, fds.keeper} - {-1}:
             os.close(fd)
-        for volume in given.volumes:
+        for volume in fds.volumes:
             volume.close()
-    return newborn
+    return process
 
 
 def require_null() -> None:
-    """Check the node's /dev/null, which is mounted over masked files. Raises OSError when something else is there."""
+    """Check the node's /dev/null, which is mounted over masked files. Raises OSError if it is another file."""
     if os.stat("/dev/null").st_rdev != os.makedev(1, 3):
         raise OSError(errno.ENODEV, "the node's is another device", "/dev/null")
 
@@ -216,47 +215,47 @@ def kill(pid: int, send: Callable = os.kill, number: int = signal.SIGKILL) -> No
 
 
 def was_stopped(pid: int) -> bool:
-    """Whether somebody has stopped this child, or another child in its process group. They may run again by now."""
-    how = os.WSTOPPED | os.WCONTINUED | os.WNOHANG | os.WNOWAIT
-    for whom in (os.P_PID, os.P_PGID):
+    """Whether this child, or another child in its process group, was stopped. It may be running again by now."""
+    options = os.WSTOPPED | os.WCONTINUED | os.WNOHANG | os.WNOWAIT
+    for id_type in (os.P_PID, os.P_PGID):
         try:
-            if os.waitid(whom, pid, how):
+            if os.waitid(id_type, pid, options):
                 return True
-        except ChildProcessError:  # the child has ended, or leads no group yet
+        except ChildProcessError:  # the child has exited, or leads no group yet
             pass
     return False
 
 
-def _pipes(newborn: Newborn, theirs: list, stdin: bool) -> None:
-    """Make pipes for the streams; ``theirs`` gets the container's ends: stdin, stdout, stderr. Raises OSError."""
+def _pipes(process: Newborn, child_ends: list, stdin: bool) -> None:
+    """Create pipes for the streams; ``child_ends`` gets the container's stdin, stdout, stderr. Raises OSError."""
     for number in range(3):
         if number == 0 and not stdin:
-            theirs.append(os.open("/dev/null", os.O_RDONLY | os.O_CLOEXEC))
-            newborn.ends.append(-1)
+            child_ends.append(os.open("/dev/null", os.O_RDONLY | os.O_CLOEXEC))
+            process.ends.append(-1)
             continue
         read, write = os.pipe2(os.O_CLOEXEC)
-        theirs.append(write if number else read)
-        newborn.ends.append(read if number else write)
+        child_ends.append(write if number else read)
+        process.ends.append(read if number else write)
 
 
-def _terminal(newborn: Newborn, theirs: list, operations: list) -> None:
-    """Make a terminal for the streams: from the container's own devpts, or from the node's if a volume of the container
-    takes the place of ``/dev/pts``. Raises OSError."""
+def _terminal(process: Newborn, child_ends: list, operations: list) -> None:
+    """Create a terminal for the streams: from the container's own devpts, or from the node's if a volume of the
+    container replaces ``/dev/pts``. Raises OSError."""
     own = next((operation for operation in operations if isinstance(operation, volumes.Terminals)), None)
     if own is not None:
         multiplexer = os.open("ptmx", os.O_PATH | os.O_CLOEXEC, dir_fd=own.tree)
     else:
         multiplexer = os.open("/dev/pts/ptmx", os.O_PATH | os.O_CLOEXEC)
     with Held(multiplexer):
-        newborn.terminal, slave = open_terminal(multiplexer)
-    theirs += [slave] * 3
+        process.terminal, slave = open_terminal(multiplexer)
+    child_ends += [slave] * 3
     operations.append(volumes.Console(slave))
     if own is None:
         operations[-1].prepare(-1)
 
 
 def set_size(terminal: int, size: "list | tuple | None") -> None:
-    """Give a terminal its (width, height), if there are both. Raises OSError."""
+    """Set a terminal's (width, height), if there is a terminal and a size. Raises OSError."""
     if terminal >= 0 and size:
         fcntl.ioctl(terminal, TIOCSWINSZ, struct.pack("HHHH", size[1], size[0], 0, 0))
 

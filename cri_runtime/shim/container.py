@@ -48,77 +48,77 @@ class Container:
         self._error: dict | None = None
         self._warnings: list = []
         self._hearing: Hearing | None = None
-        self._newborn: Newborn | None = None
-        self._home: Home | None = None
+        self._prepared: Newborn | None = None
+        self._host_namespaces: Home | None = None
         self._policy = ""
 
     # --- from the supervisor's requests
 
-    def prepare(self, home: Home, user_namespace: int, others: tuple = ()) -> None:
-        """Start the first process, which then waits for :meth:`start` with everything ready; see :func:`birth.bear`."""
+    def prepare(self, host_namespaces: Home, user_namespace: int, others: tuple = ()) -> None:
+        """Start the first process, which prepares and then waits for :meth:`start`; see :func:`birth.spawn_init`."""
         if self.spec["process"].get("apparmor"):
             self._policy = apparmor.revision()
-        self._home = home
-        self._newborn = bear(home, self.spec, user_namespace, others)
-        self.pid, self.pidfd = self._newborn.pid, self._newborn.pidfd
+        self._host_namespaces = host_namespaces
+        self._prepared = bear(host_namespaces, self.spec, user_namespace, others)
+        self.pid, self.pidfd = self._prepared.pid, self._prepared.pidfd
 
     @property
     def waiting(self) -> bool:
         """Whether it is prepared but not started."""
-        return self._newborn is not None
+        return self._prepared is not None
 
     def discard_outdated(self) -> None:
-        """End a prepared process if its AppArmor profile may have been unloaded since: its program would run
+        """Kill a prepared process if its AppArmor profile may have been unloaded since: its program would run
         unconfined."""
         if self.waiting and self.spec["process"].get("apparmor") and self._policy != apparmor.revision():
             self.discard()
 
     def start(self, on_started, on_exited, size: "list | None" = None) -> None:  # type: ignore[no-untyped-def]
-        """Let the program run. ``on_started(answer)`` is called once, with the status as ``ok`` or an ``error``; after
+        """Let the program run. ``on_started(response)`` is called once, with ``ok`` (the status) or ``error``; after
         that ``on_exited(status)`` is called once. ``size``: that of its terminal. Raises OSError."""
-        newborn = self._newborn
-        assert newborn is not None
+        process = self._prepared
+        assert process is not None
         if self.spec["log_path"]:
             self._log = LogFile(self.spec["log_path"], *self.spec.get("log_limits", ()))
-        self.terminal, self._warnings = newborn.terminal, newborn.warnings
+        self.terminal, self._warnings = process.terminal, process.warnings
         set_size(self.terminal, size)
-        ends = tuple(newborn.ends)
+        ends = tuple(process.ends)
         if self.terminal >= 0:
             ends = (-1, os.dup(self.terminal), -1)
-        newborn.proceed()
-        self._watch(newborn.socket, ends, on_started, on_exited)
-        self._newborn = None
+        process.proceed()
+        self._watch(process.socket, ends, on_started, on_exited)
+        self._prepared = None
 
     def discard(self) -> None:
-        """End the prepared process, if there is one."""
-        newborn, self._newborn = self._newborn, None
-        if newborn is not None:
-            newborn.pid = self.pid
-            newborn.discard()
+        """Kill the prepared process, if there is one."""
+        process, self._prepared = self._prepared, None
+        if process is not None:
+            process.pid = self.pid
+            process.discard()
         self.pid = self.pidfd = -1
 
     def spawn(self, process: dict, streams: tuple, tty: bool) -> tuple:
-        """Start a further process, which differs from the first by ``process``. Returns its pid and the status socket.
+        """Start an exec process, which differs from the first by ``process``. Returns its pid and the status socket.
         Raises OSError."""
         spec = read_spec(self.directory, process, tty)  # again, since the OOM score may have changed
         if directory := spec["cgroup"]["directory"]:
             spec["cgroup"]["directory"] = _nested_cgroup(directory, self.pid)
         user.give_streams(spec, streams)
-        ours, theirs = status_socket()
-        with theirs:
-            given = init.Given(streams, theirs.fileno())
-            given.container = given.processes = self.pidfd
-            given.users = self.pidfd if spec["userns"] else -1
+        supervisor_end, child_end = status_socket()
+        with child_end:
+            fds = init.Given(streams, child_end.fileno())
+            fds.container = fds.processes = self.pidfd
+            fds.users = self.pidfd if spec["userns"] else -1
             try:
-                pid, pidfd = fork(spec, given)
+                pid, pidfd = fork(spec, fds)
             except OSError:
-                ours.close()
+                supervisor_end.close()
                 raise
         os.close(pidfd)
-        return pid, ours
+        return pid, supervisor_end
 
     def open_terminal(self) -> tuple:
-        """Open a terminal for a further process, from the container's own devpts: (master, slave). Raises OSError."""
+        """Open a terminal for an exec process, from the container's own devpts: (master, slave). Raises OSError."""
         with (
             Held(os.open(f"/proc/{self.pid}/root", os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)) as root,
             Held(openat2(root, "/dev/pts/ptmx", os.O_PATH)) as multiplexer,
@@ -167,7 +167,7 @@ class Container:
         return fd
 
     def reopen(self) -> None:
-        """Go on in a new log file. Raises OSError."""
+        """Continue in a new log file. Raises OSError."""
         if self._log:
             self._log.reopen()
 
@@ -178,16 +178,16 @@ class Container:
         self.stdin = ends[0]
         for name, fd in zip(("stdout", "stderr"), ends[1:], strict=False):
             if fd >= 0:
-                # With stdin_once ('run -i') there is one client. It attaches when the program runs already, and wants
-                # all output.
+                # With stdin_once ('run -i') there is one client. It attaches when the program is already running, and
+                # expects all output.
                 framer = Framer(name, self.spec.get("log_exact", False))
                 self._outputs[name] = Output(self._loop, framer, fd, self._log, keep=self.spec["stdin_once"])
         self._attach_early()
         self._hearing = Hearing(self._loop, sock, self._heard)
-        self._write_down()
+        self._record_running()
 
-    def _write_down(self) -> None:
-        """Record on disk that the container runs, while its program is about to."""
+    def _record_running(self) -> None:
+        """Record on disk that the container is running, just before its program starts."""
         self._running = {"state": "running", "pid": self.pid, "started_at": time.time_ns(), "warnings": self._warnings}
         try:
             report.write(self.directory, self._running)
@@ -207,13 +207,13 @@ class Container:
     def _run_hooks(self, name: str, pid: int) -> None:
         """Run hooks whose failure is only a warning."""
         try:
-            hooks.run(self.spec, name, pid, self._home.enter if self._home else None)
+            hooks.run(self.spec, name, pid, self._host_namespaces.enter if self._host_namespaces else None)
         except (Failure, OSError) as err:
             self._warnings.append(str(err))
 
     def stopped(self) -> None:
-        """Somebody has stopped the first process. If its program does not run yet, kill it: the start request would
-        wait for ever."""
+        """Handle a stop signal to the first process. If its program is not running yet, kill it: the start request
+        would wait forever."""
         if self._hearing is not None:
             self._hearing.hear()
         if self.status["state"] == "starting" and self._error is None:
@@ -221,9 +221,9 @@ class Container:
             kill(self.pid)
 
     def reaped(self, exit_code: int) -> None:
-        """The first process has ended: kill the others, finish the log, write the exit to disk, and report it."""
+        """The first process has exited: kill the others, finish the log, write the exit to disk, and report it."""
         assert self._hearing is not None
-        self._hearing.finish()  # report the start before the end
+        self._hearing.finish()  # report the start before the exit
         self.pid = -1
         self.kill()
         for output in self._outputs.values():
@@ -265,8 +265,8 @@ class Container:
 def _nested_cgroup(directory: str, pid: int) -> str:
     """The directory of a process's v2 cgroup if that is below ``directory``, else ``directory``. Raises OSError.
 
-    systemd and dockerd move into a child cgroup, and then enable controllers in the container's. That takes no process
-    afterwards, and a process that joins it in between makes the enabling fail. So commands follow the first process.
+    systemd and dockerd move into a child cgroup, and then enable controllers in the container's, which accepts no
+    process afterwards. A process that joins it in between makes the enabling fail. So execs follow the first process.
     """
     with open(f"/proc/{pid}/cgroup", "rb") as file:
         path = os.fsdecode(file.read()).removesuffix("\n").rpartition("\n")[2]  # v2 is the last line

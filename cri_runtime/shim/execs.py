@@ -1,4 +1,4 @@
-"""Commands that run in a container beside its own program (exec)."""
+"""Commands that run in a container alongside its main program (exec)."""
 
 import os
 import signal
@@ -10,7 +10,7 @@ from cri_runtime.shim.stages import whole
 
 
 class Exec:
-    """A further process of a container, until it is reaped."""
+    """An exec process of a container, until it is reaped."""
 
     def __init__(  # type: ignore[no-untyped-def]
         self, loop: Loop, request: dict, started: tuple, send, terminal: tuple
@@ -27,7 +27,7 @@ class Exec:
         return self._hearing.born if self._hearing.born > 0 else self._first
 
     def kill(self, number: int) -> None:
-        """Signal it; SIGKILL also reaches the process group it leads."""
+        """Signal the process; SIGKILL also reaches the process group that it leads."""
         self._hearing.hear()
         if self.pid == self._first:  # the process that replaces it is in its group until it has reported itself
             kill(self._first, os.killpg, number)
@@ -41,11 +41,11 @@ class Exec:
             self._send({"seq": self._seq, "ok": {"pid": self.pid}}, self._terminal)
 
     def ended(self, pid: int, code: int) -> bool:
-        """Handle the end of the child ``pid``; whether the command is over."""
+        """Handle the exit of the child ``pid``. Returns whether the command has finished."""
         self._hearing.hear()
-        if pid in (self._first, self.pid):  # the first one ends after all reports
+        if pid in (self._first, self.pid):  # the first one exits after all reports
             self._hearing.finish()
-        if pid != self.pid and (pid != self._first or _is_child(self.pid)):  # others may have claimed to be it
+        if pid != self.pid and (pid != self._first or _is_child(self.pid)):  # another process may have posed as it
             return False
         if pid == self._first and code == 0:  # the process that replaced it was killed before it could report itself
             code = 128 + signal.SIGKILL

@@ -1,4 +1,4 @@
-"""Runs the hooks that the spec of a device (CDI) asks for: programs of the node that finish a container's set-up.
+"""Runs the hooks of CDI device specs: programs on the node that finish a container's setup.
 
 A hook gets the container's state as JSON on its standard input. It finds the container's root in ``config.json`` of the
 state's ``bundle``. Source: OCI runtime specification, config ("POSIX-platform Hooks") and runtime ("State").
@@ -29,7 +29,7 @@ STATES = {
     "poststart": "running",
     "poststop": "stopped",
 }
-"""The hooks that this runtime has, with the state of the container that each one sees."""
+"""The supported hooks, with the state of the container that each one sees."""
 OUTPUT_BYTES = 1000
 """How much of a failed hook's last output the error has."""
 
@@ -44,19 +44,19 @@ def run(spec: "Spec", name: str, pid: int, enter: "Callable[[], None] | None" = 
         if hook["name"] == name:
             bundle = os.path.dirname(spec["upper"])
             state = {"ociVersion": OCI_VERSION, "id": spec["container"], "status": STATES[name], "bundle": bundle}
-            with Held(compat.memfd_create("state")) as given, Held(compat.memfd_create("output")) as output:
-                os.pwrite(given, json.dumps({**state, "pid": pid} if pid > 0 else state).encode(), 0)
-                if problem := _execute(hook, (given, output, output), enter):
+            with Held(compat.memfd_create("state")) as state_fd, Held(compat.memfd_create("output")) as output:
+                os.pwrite(state_fd, json.dumps({**state, "pid": pid} if pid > 0 else state).encode(), 0)
+                if problem := _execute(hook, (state_fd, output, output), enter):
                     last = os.pread(output, OUTPUT_BYTES, max(os.fstat(output).st_size - OUTPUT_BYTES, 0))
                     text = f"{problem}: {last.decode(errors='replace').strip()}".removesuffix(": ")
                     raise Failure(f"run the {name} hook {hook['path']}", 0, "", text)
 
 
 def _execute(hook: "Hook", streams: tuple, enter: "Callable[[], None] | None") -> str:
-    """Run one hook to its end; returns why it failed, or ""."""
+    """Run one hook to completion; returns why it failed, or ""."""
     pid, pidfd = clone3(0)
     if pid == 0:
-        _become(hook, streams, enter)
+        _exec_hook(hook, streams, enter)
     with Held(pidfd):
         waiting = select.poll()
         waiting.register(pidfd, select.POLLIN)
@@ -68,7 +68,7 @@ def _execute(hook: "Hook", streams: tuple, enter: "Callable[[], None] | None") -
     return f"exit code {code}" if code else ""
 
 
-def _become(hook: "Hook", streams: tuple, enter: "Callable[[], None] | None") -> None:
+def _exec_hook(hook: "Hook", streams: tuple, enter: "Callable[[], None] | None") -> None:
     """Execute the hook in this process. Never returns."""
     try:
         os.setsid()

@@ -1,8 +1,8 @@
-"""How a process becomes a container. Read :func:`run` from top to bottom, in the order in which the kernel sees it.
+"""Container setup: turns a process into a container. :func:`run` lists the steps in the order of their system calls.
 
 The process is a fork of the pod's supervisor (``birth.py``), so it begins as the node's root, in the pod's namespaces
-for network, host name and IPC. Each step takes away something that the steps before it need. The last one executes the
-container's program. A command that runs beside that program (exec) takes the same steps, but joins what exists.
+for network, host name and IPC. Each step drops something that the steps before it need. The last one executes the
+container's program. An exec takes the same steps, but joins the existing namespaces.
 
 Descriptor 3 is a socket to the supervisor. A step that fails is reported there. Executing the program closes it, so
 end of file without a report means that the program runs.
@@ -49,18 +49,18 @@ class Given:
         self.users = -1
         """The pod's user namespace, if it has one."""
         self.keeper = -1
-        """The program of ``reaper.py``, if the container asks for an init."""
+        """The program of ``reaper.py``, if the container requests an init."""
         self.volumes: list = []
         """The mounts of ``volumes.py``, whose sources are open."""
 
 
-def run(spec: "Spec", given: Given, step: Steps) -> None:
+def run(spec: "Spec", fds: Given, step: Steps) -> None:
     """Become the container ``spec``, and execute its program. Raises OSError; ``step`` then names what failed."""
-    process, is_exec = spec["process"], given.container >= 0
-    _leave_the_supervisor(given)
-    myself = os.open("/proc/self", os.O_PATH) if RIGHTS.has_one_id else -1
+    process, is_exec = spec["process"], fds.container >= 0
+    _detach_from_supervisor(fds)
+    proc_self = os.open("/proc/self", os.O_PATH) if RIGHTS.has_one_id else -1
 
-    # 1. The cgroup limits processor time, memory and devices. On cgroup v2 the fork has begun there already.
+    # 1. The cgroup limits CPU time, memory and devices. On cgroup v2 the process was forked into it.
     step("join the cgroup")
     for tasks in spec["cgroup"]["tasks"]:
         this.write(tasks, "0")
@@ -69,40 +69,40 @@ def run(spec: "Spec", given: Given, step: Steps) -> None:
         step(f"set the AppArmor profile {profile}")
         this.write(apparmor.exec_attribute(), f"exec {profile}")
 
-    # 2. Namespaces decide what the process sees. The fork has made new ones for mounts and process ids.
+    # 2. Namespaces decide what the process sees. The fork has created new ones for mounts and process ids.
     if is_exec:
         step("enter the container's namespaces")
-        setns(given.container, linux.CLONE_NEWNS | linux.CLONE_NEWCGROUP)
+        setns(fds.container, linux.CLONE_NEWNS | linux.CLONE_NEWCGROUP)
     elif spec.get("cgroupns", "host" if spec["privileged"] else "private") == "private":
         step("make a cgroup namespace")
         unshare(linux.CLONE_NEWCGROUP)
 
     # 3. The root file system is the image's layers with /proc, /sys, /dev and the volumes on them.
     if not is_exec:
-        root = rootfs.make(spec, given.users, step)
-        volumes.add(root, given.volumes, step)
+        root = rootfs.make(spec, fds.users, step)
+        volumes.add(root, fds.volumes, step)
         step("wait for hooks")
         os.write(REPORT_FD, messages.encode({"seq": 0, "root": root, "warnings": warnings}))
         _wait()
         rootfs.seal(root, spec, step)
         rootfs.enter(root, step)
 
-    # 4. Two namespaces come late: process ids, of which only children get new ones, and users, where we lose all rights
-    # on the node.
-    if given.processes >= 0 and spec["pid"] != "host":  # we are in the node's, and only its root may enter it again
+    # 4. Two namespaces come late: process ids, which apply only to children, and users, where the process loses all
+    # privileges on the node.
+    if fds.processes >= 0 and spec["pid"] != "host":  # already in the node's, and only its root may enter it again
         step("enter the process namespace")
-        setns(given.processes, linux.CLONE_NEWPID)
-    if given.users >= 0:
+        setns(fds.processes, linux.CLONE_NEWPID)
+    if fds.users >= 0:
         step("enter the user namespace")
-        setns(given.users, linux.CLONE_NEWUSER)
+        setns(fds.users, linux.CLONE_NEWUSER)
         _set_user(0, 0, [])
     elif RIGHTS.has_one_id and (process["uid"] or process["gid"]):
         step("give the only user the container's ids")
-        _rename_user(myself, process["uid"], process["gid"])
+        _rename_user(proc_self, process["uid"], process["gid"])
 
     # 5. Nothing of the node stays open, since any descriptor may lead out of the container.
     step("close inherited descriptors")
-    this.close_all_but([given.keeper], above=REPORT_FD)
+    this.close_all_but([fds.keeper], above=REPORT_FD)
     os.umask(0o022)
     step("enter the working directory", process["cwd"])
     _enter_directory(process["cwd"], make=not process.get("stays_out"))
@@ -117,10 +117,10 @@ def run(spec: "Spec", given: Given, step: Steps) -> None:
     this.prctl(linux.PR_SET_KEEPCAPS, 1)
     _set_user(process["uid"], process["gid"], process["groups"])
     this.prctl(linux.PR_SET_KEEPCAPS, 0)
-    _die_with_the_supervisor()  # a change of the user cancels it
+    _die_with_supervisor()  # a change of the user cancels it
 
-    # 7. Capabilities are the parts of root's power, and seccomp filters system calls. A filter takes either
-    # CAP_SYS_ADMIN or no_new_privs, so it comes before the capabilities go, or after.
+    # 7. Capabilities are the parts of root's privileges, and seccomp filters system calls. A filter requires either
+    # CAP_SYS_ADMIN or no_new_privs, so it is installed before the capabilities are dropped, or after.
     seccomp = bytes.fromhex(process["seccomp"])
     if seccomp and not process["no_new_privs"]:
         step("install the seccomp filter")
@@ -129,7 +129,7 @@ def run(spec: "Spec", given: Given, step: Steps) -> None:
     step("set capabilities")
     this.set_capabilities(process["effective"], process["permitted"], process["inheritable"])
     this.set_ambient(process["ambient"])
-    if given.processes >= 0:
+    if fds.processes >= 0:
         step("enter the process namespace")
         _continue_as_child(is_exec)
     if spec["tty"]:
@@ -141,21 +141,21 @@ def run(spec: "Spec", given: Given, step: Steps) -> None:
         if seccomp:
             this.install_filter(seccomp)
 
-    # 8. CreateContainer ends here, and StartContainer lets the process go on.
+    # 8. CreateContainer ends here, and StartContainer lets the process continue.
     if not is_exec:
         step("wait for the start")
         _wait()
-    if given.keeper >= 0:
+    if fds.keeper >= 0:
         step("become the program's keeper")
-        _execute_keeper(given.keeper, process["args"])
+        _execute_reaper(fds.keeper, process["args"])
     _execute(process, step)
 
 
-def main(spec: "Spec", given: Given) -> None:
+def main(spec: "Spec", fds: Given) -> None:
     """Call :func:`run` in a new process, and report its failure. Never returns."""
     step, code = Steps(), errno.EINVAL
     try:
-        run(spec, given, step)
+        run(spec, fds, step)
     except BaseException as err:
         failure = step.failure(err)
         code = failure.errno or code
@@ -164,15 +164,15 @@ def main(spec: "Spec", given: Given) -> None:
         os._exit(code)
 
 
-def _leave_the_supervisor(given: Given) -> None:
+def _detach_from_supervisor(fds: Given) -> None:
     """Take the container's streams, and give up the descriptors, signals, keys and session of the supervisor."""
-    sys.meta_path.clear()  # an import would soon run the image's code with the node's rights
-    gc.disable()  # the supervisor's objects would close descriptors whose numbers are ours by then
+    sys.meta_path.clear()  # an import would soon run the image's code with the node's privileges
+    gc.disable()  # the supervisor's objects would close descriptors whose numbers have been reused by then
     signal.set_wakeup_fd(-1)
-    os.dup2(given.status, REPORT_FD, inheritable=False)
-    for number, stream in enumerate(given.streams):
+    os.dup2(fds.status, REPORT_FD, inheritable=False)
+    for number, stream in enumerate(fds.streams):
         os.dup2(stream, number)
-    needed = (given.container, given.processes, given.users, given.keeper, *(each.tree for each in given.volumes))
+    needed = (fds.container, fds.processes, fds.users, fds.keeper, *(volume.tree for volume in fds.volumes))
     this.close_all_but(needed, above=REPORT_FD)
     this.set_name("knarr-init")
     this.prctl(linux.PR_SET_DUMPABLE, 0)  # the container's processes may neither trace this one nor read it in /proc
@@ -180,22 +180,22 @@ def _leave_the_supervisor(given: Given) -> None:
     this.leave_keyring()
     os.setsid()
     os.umask(0)
-    _die_with_the_supervisor()
+    _die_with_supervisor()
 
 
-def _die_with_the_supervisor() -> None:
+def _die_with_supervisor() -> None:
     this.prctl(linux.PR_SET_PDEATHSIG, signal.SIGKILL)
-    syscall("sendto", REPORT_FD, b"", 0, socket.MSG_NOSIGNAL, 0, 0)  # fails if the supervisor has ended before
+    syscall("sendto", REPORT_FD, b"", 0, socket.MSG_NOSIGNAL, 0, 0)  # fails if the supervisor has already exited
 
 
 def _wait() -> None:
-    """Wait until the supervisor lets this process go on."""
+    """Wait until the supervisor lets this process continue."""
     if not os.read(REPORT_FD, 1):
         raise OSError(errno.EPIPE, "the supervisor has given this process up")
 
 
 def _set_oom_score(adjustment: "int | None") -> list:
-    """Say how soon the kernel kills this process when memory is short. Returns a warning if the node forbids it."""
+    """Set how readily the OOM killer picks this process. Returns a warning if the node forbids it."""
     try:
         if adjustment is not None:
             this.write("/proc/self/oom_score_adj", str(adjustment))
@@ -217,11 +217,11 @@ def _set_user(uid: int, gid: int, groups: list) -> None:
         raise OSError(errno.EINVAL, text, f"user {uid}, groups {[gid, *groups]}") from None
 
 
-def _rename_user(myself: int, uid: int, gid: int) -> None:
-    """Enter a new user namespace, in which the only user and group have these ids. ``myself``: /proc/self."""
+def _rename_user(proc_self: int, uid: int, gid: int) -> None:
+    """Enter a new user namespace, in which the only user and group have these ids. ``proc_self``: /proc/self."""
     unshare(linux.CLONE_NEWUSER)
     for name, number in (("uid_map", uid), ("gid_map", gid)):
-        with Held(os.open(name, os.O_WRONLY, dir_fd=myself)) as file:
+        with Held(os.open(name, os.O_WRONLY, dir_fd=proc_self)) as file:
             os.write(file, b"%d 0 1" % number)
 
 
@@ -236,10 +236,10 @@ def _enter_directory(path: str, make: bool) -> None:
 
 
 def _continue_as_child(is_exec: bool) -> None:
-    """Enter the process namespace that setns(2) has chosen: a child goes on in this process's place.
+    """Enter the process namespace that setns(2) has chosen: a child continues in this process's place.
 
-    Processes there may have CAP_SYS_PTRACE, and so control the child. It therefore comes with no more rights than the
-    container has. The parent of an exec ends only when the child has executed its program, or has failed.
+    Processes there may have CAP_SYS_PTRACE, and so control the child. It therefore has no more privileges than the
+    container. The parent of an exec exits only when the child has executed its program, or has failed.
     """
     if fork_sibling(wait=is_exec):
         os._exit(0)
@@ -251,17 +251,17 @@ def _continue_as_child(is_exec: bool) -> None:
         pass
 
 
-def _execute_keeper(keeper: int, args: list) -> None:
+def _execute_reaper(reaper_fd: int, args: list) -> None:
     """Execute the init of ``reaper.py``, which starts the program. Its child keeps the socket, to report failures."""
     signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
     this.prctl(linux.PR_SET_CHILD_SUBREAPER, 1)
     os.set_inheritable(REPORT_FD, True)
-    os.execve(keeper, ["init", "--", *args], {})
+    os.execve(reaper_fd, ["init", "--", *args], {})
 
 
 def _execute(process: "Process", step: Steps) -> None:
-    """Execute the container's program. If there is none, the error is the first one that is not its absence."""
-    name, environment, refusals = process["args"][0], environment_of(process), []
+    """Execute the container's program. If that fails, raise the first error other than "not found"."""
+    name, environment, failures = process["args"][0], environment_of(process), []
     for path in places_of(process):
         step("exec", path)
         try:
@@ -269,13 +269,13 @@ def _execute(process: "Process", step: Steps) -> None:
         except (FileNotFoundError, NotADirectoryError):
             continue
         except OSError as err:
-            refusals.append(step.failure(err))
-    raise refusals[0] if refusals else absence_of(name)
+            failures.append(step.failure(err))
+    raise failures[0] if failures else absence_of(name)
 
 
 def environment_of(process: "Process") -> dict:
-    """The variables of a program; the last of each name counts. Pure."""
-    return {name: value for name, _, value in (each.partition("=") for each in process["env"]) if name}
+    """The environment of a program; the last value of each name wins. Pure."""
+    return {name: value for name, _, value in (pair.partition("=") for pair in process["env"]) if name}
 
 
 def places_of(process: "Process") -> list:
@@ -285,5 +285,5 @@ def places_of(process: "Process") -> list:
 
 
 def absence_of(program: str) -> Failure:
-    """The failure of a program that is in none of its places. Pure."""
+    """The failure for a program that is in none of its candidate paths. Pure."""
     return Failure("exec", errno.ENOENT, program, "no such program" + ("" if "/" in program else " in $PATH"))

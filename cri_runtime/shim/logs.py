@@ -55,18 +55,18 @@ def timestamp(now_ns: int) -> bytes:
 class LogFile:
     """An append-only log. A write that the disk refuses is counted and dropped: a full disk must stop no container."""
 
-    # Invariant: the file ends with a whole entry.
+    # Invariant: the file ends with a complete entry.
 
     def __init__(self, path: str, bytes_max: int = 0, files_max: int = 1) -> None:
         """``bytes_max``: rotate the log rather than exceed this size, and keep ``files_max`` files, as ``path.1`` and
-        so on. 0: the log grows until somebody else rotates it and calls :meth:`reopen`."""
+        so on. 0: the log grows until another process rotates it and requests :meth:`reopen`."""
         self._path = path
         self._bytes_max, self._files_max = bytes_max, files_max
         self.dropped_bytes = 0
         self._fd = self._open()
 
     def append(self, data: bytes) -> None:
-        """Append whole entries."""
+        """Append complete entries."""
         while self._bytes_max and data:
             size = os.fstat(self._fd).st_size
             if size + len(data) <= self._bytes_max:
@@ -82,14 +82,14 @@ class LogFile:
 
     def _write(self, data: bytes) -> None:
         try:
-            done = os.write(self._fd, data)
+            written = os.write(self._fd, data)
         except OSError:
-            done = 0
-        if done < len(data):
-            whole = data.rfind(b"\n", 0, done) + 1
-            if whole < done:
-                os.ftruncate(self._fd, os.fstat(self._fd).st_size - (done - whole))
-            self.dropped_bytes += len(data) - whole
+            written = 0
+        if written < len(data):
+            complete = data.rfind(b"\n", 0, written) + 1
+            if complete < written:
+                os.ftruncate(self._fd, os.fstat(self._fd).st_size - (written - complete))
+            self.dropped_bytes += len(data) - complete
 
     def _rotate(self) -> bool:
         """Begin a new file, and delete the oldest. If the directory does not allow that, keep appending to the old
@@ -117,7 +117,7 @@ class LogFile:
         os.close(self._fd)
 
     def _open(self) -> int:
-        """Open only a regular file. Others may be able to write to the directory, and put a link there, or a pipe
+        """Open only a regular file. Other users may be able to write to the directory, and put a link there, or a pipe
         without a reader."""
         flags = os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW | os.O_NONBLOCK
         fd = os.open(self._path, flags, 0o640)

@@ -45,7 +45,7 @@ class Loop:
 
 
 class Channel:
-    """One connection that carries messages both ways. ``on_message(message, fds)``; ``on_end()`` when it is over."""
+    """One connection that carries messages both ways. ``on_message(message, fds)``; ``on_end()`` when it closes."""
 
     def __init__(self, loop: Loop, sock: socket.socket, on_message, on_end) -> None:  # type: ignore[no-untyped-def]
         self._loop, self._sock = loop, sock
@@ -64,7 +64,7 @@ class Channel:
         self._flush()
 
     def close(self) -> None:
-        """End the connection. Idempotent; ``on_end`` is not called."""
+        """Close the connection. Idempotent; ``on_end`` is not called."""
         if self._sock.fileno() < 0:
             return
         self._loop.forget(self._sock.fileno())
@@ -113,6 +113,6 @@ class Channel:
 
 
 def close_all(fds: "tuple | list") -> None:
-    """Close each."""
+    """Close all descriptors in ``fds``."""
     for fd in fds:
         os.close(fd)

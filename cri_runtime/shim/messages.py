@@ -1,8 +1,8 @@
 """The messages between the daemon, the zygote and the supervisors, and how they are sent.
 
-A message is a JSON object behind its length (u32, little-endian) on a stream socket. Descriptors travel beside it as
-SCM_RIGHTS, and ``"fds"`` is their number. A request has ``op`` and ``seq``; its answer has the same ``seq`` and either
-``ok`` or ``error`` (``step``, ``errno``, ``path``, ``text``). An event has ``event`` and no ``seq``.
+A message is a JSON object prefixed by its length (u32, little-endian) on a stream socket. Descriptors travel with it as
+SCM_RIGHTS, and ``"fds"`` is their number. A request has ``op`` and ``seq``; its response has the same ``seq`` and
+either ``ok`` or ``error`` (``step``, ``errno``, ``path``, ``text``). An event has ``event`` and no ``seq``.
 """
 
 import json
@@ -11,23 +11,23 @@ import socket
 import struct
 
 REQUESTS = {
-    # To the zygote, which does not answer.
+    # To the zygote, which does not respond.
     "fork": ("kind",),  # fds: the supervisor's connection
     # To a supervisor.
     "pod": ("pod",),  # Has to come first. fds: its listening socket
-    "settle": ("id", "hostname", "sysctls"),  # For a pod that was made ahead of its request: what was not known then
-    # Start the first process, which waits for "start". No answer.
+    "settle": ("id", "hostname", "sysctls"),  # For a pre-created sandbox: the settings that were not known then
+    # Start the first process, which waits for "start". No response.
     "prepare": ("container", "directory"),
     "start": ("container", "directory"),  # fds: outputs to attach
-    "exec": ("exec", "container", "process", "tty"),  # fds: without tty stdin, stdout, stderr. Answer with tty: master
+    "exec": ("exec", "container", "process", "tty"),  # fds: without tty stdin, stdout, stderr. Returns with tty: master
     "signal": ("target", "signal"),  # target: a container or an exec
     "kill": ("container",),
-    "attach": ("container", "stdout", "stderr", "stdin"),  # fds: the wanted outputs. Answer: stdin, if wanted
+    "attach": ("container", "stdout", "stderr", "stdin"),  # fds: the requested outputs. Returns stdin, if requested
     "reopen": ("container",),
     "forget": ("container",),
     "state": (),
-    "namespaces": (),  # Answer: the pod's network namespace
-    "stop": (),  # Kill all containers; the answer comes when they have ended
+    "namespaces": (),  # Returns the pod's network namespace
+    "stop": (),  # Kill all containers; responds when they have exited
     "quit": (),
 }
 """The requests, by ``op``, and the fields that each must have."""
@@ -49,7 +49,7 @@ ANCILLARY_BYTES = socket.CMSG_SPACE(FDS_MAX * FD.size) + CREDENTIALS_BYTES
 
 
 class ProtocolError(Exception):
-    """The peer speaks something else, or another version of this protocol."""
+    """The peer uses another protocol, or another version of this one."""
 
 
 def encode(message: dict) -> bytes:
@@ -65,12 +65,12 @@ BORN = encode({"seq": 0, "born": True})
 def check(message: dict) -> dict:
     """Return a received message unchanged if it is known and complete. Raises ProtocolError."""
     if "op" in message:
-        wanted = REQUESTS.get(message["op"])
+        required = REQUESTS.get(message["op"])
     elif "event" in message:
-        wanted = EVENTS.get(message["event"])
+        required = EVENTS.get(message["event"])
     else:
-        wanted = ("seq",)
-    if wanted is None or any(name not in message for name in wanted):
+        required = ("seq",)
+    if required is None or any(name not in message for name in required):
         raise ProtocolError(f"unknown or incomplete message {str(message)[:200]}")
     return message
 
@@ -92,7 +92,7 @@ class Reader:
     def receive(self) -> list:
         """Receive once; the complete messages, each with its descriptors: ``[(message, [fd, ...]), ...]``.
 
-        Raises EOFError at the end, BlockingIOError when nothing waits, ProtocolError, OSError.
+        Raises EOFError at EOF, BlockingIOError when nothing is pending, ProtocolError, OSError.
         """
         self.fill()
         return self.cut()

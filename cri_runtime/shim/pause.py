@@ -1,4 +1,4 @@
-"""Process 1 of pods whose containers share a process namespace. It waits for the end of the supervisor, and ends then.
+"""Process 1 of pods whose containers share a process namespace. It waits for the supervisor to exit, and then exits.
 
 An interpreter would take a megabyte per pod for that; this list of system calls takes two pages. The process begins
 with three descriptors: 0 and 2 are a socket to the supervisor, 1 is an empty mount namespace. SIGCHLD is ignored, so
@@ -6,10 +6,10 @@ the kernel reaps the orphans that it inherits.
 
 What the calls do, in order:
 
-1. Make the mount that all containers see as ``/proc``. Only a process of this namespace can.
+1. Create the mount that all containers see as ``/proc``. Only a process of this namespace can.
 2. Put it into a new mount namespace without processes, and send that to the supervisor, which copies the mount.
-3. Enter the empty mount namespace, and give up all rights.
-4. Read from the socket. The supervisor never writes, so the read returns when it has ended.
+3. Enter the empty mount namespace, and drop all privileges.
+4. Read from the socket. The supervisor never writes, so the read returns when it has exited.
 
 Containers see this process. PR_SET_DUMPABLE keeps out those whose root lacks capabilities. One that may trace others
 finds a process that can do nothing.
@@ -76,18 +76,18 @@ CALLS = [
 
 @functools.cache
 def executable() -> int:
-    """The program's descriptor. The zygote makes it before it forks, so that all pods share its page. Raises
+    """The program's descriptor. The zygote creates it before it forks, so that all pods share its page. Raises
     OSError."""
     return in_memory("pause", program(CALLS, os.uname().machine))
 
 
-def start(line: int, mounts: int) -> int:
-    """Start it in a new process namespace, with a socket and the namespace of :func:`empty_root`. Returns its pid.
-    Raises OSError."""
+def start(socket_fd: int, mounts: int) -> int:
+    """Start the pause process in a new process namespace, with a socket and the namespace of :func:`empty_root`.
+    Returns its pid. Raises OSError."""
     pid, pidfd = clone3(CLONE_NEWPID)
     if pid == 0:
         try:
-            for number, fd in enumerate((line, mounts, line)):
+            for number, fd in enumerate((socket_fd, mounts, socket_fd)):
                 os.dup2(fd, number)
             close_all_but([executable()], above=2)
             os.execve(executable(), ["pause"], {})
@@ -98,7 +98,7 @@ def start(line: int, mounts: int) -> int:
 
 
 def empty_root() -> int:
-    """Make the mount namespace of all pause processes: an empty directory that cannot be written to. Returns its
+    """Create the mount namespace of all pause processes: an empty, read-only directory. Returns its
     descriptor. This process enters it. Raises OSError."""
     unshare(CLONE_NEWNS)
     namespace = os.open("/proc/self/ns/mnt", os.O_RDONLY | os.O_CLOEXEC)

@@ -1,7 +1,7 @@
-"""The init of a container that asked for one (docker's --init). As process 1 it starts the container's program, passes
-signals on to it, reaps orphans, and ends with the program's exit code.
+"""The init of a container that requests one (Docker's --init). As process 1 it starts the container's program, forwards
+signals to it, reaps orphans, and exits with the program's exit code.
 
-It is machine code without an interpreter, so that a container which looks into process 1 sees nothing of the host.
+It is machine code without an interpreter, so that a container that inspects process 1 sees nothing of the host.
 ``reaper.x86_64.S`` explains it.
 """
 
@@ -35,8 +35,8 @@ CODE = {
         "010080d2481380d2010000d4881580d2010000d4ff4300d1e00300b9000080d201828ad2e2030091a80380d2010000d4"
     ),
 }
-"""The assembled ``reaper.x86_64.S`` and ``reaper.aarch64.S``. After a change of these, the test ``test_code.py`` prints
-what belongs here. The child continues behind the code, with the calls of :func:`executable`."""
+"""The assembled ``reaper.x86_64.S`` and ``reaper.aarch64.S``. After they change, the test ``test_code.py`` prints the
+new bytes. The child continues after the code, with the calls of :func:`executable`."""
 MACHINES = frozenset(CODE)
 
 

@@ -1,7 +1,7 @@
-"""The status record of a container, in its directory: for a daemon that starts after its supervisor has ended.
+"""The status file of a container, in its directory: for a daemon that starts after the supervisor has exited.
 
-The space for the last record is reserved when the container is made. So its end is recorded even on a full disk, which
-the container itself may have filled.
+The space for the last record is reserved when the container is created. So its exit is recorded even on a full disk,
+which the container itself may have filled.
 """
 
 import json
@@ -29,7 +29,7 @@ def write(directory: str, report: dict) -> None:
 
 
 def write_last(directory: str, report: dict) -> None:
-    """Replace the record atomically, in the reserved space, and so that it survives a loss of power. Raises OSError."""
+    """Replace the record atomically and durably, in the reserved space. Raises OSError."""
     temporary = f"{directory}/{LAST}"
     fd = _fill(temporary, report)
     os.fdatasync(fd)

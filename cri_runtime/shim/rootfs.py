@@ -1,6 +1,6 @@
-"""The root file system that a container's first process makes for itself, in a mount namespace of its own.
+"""The root file system that a container's first process sets up for itself, in a mount namespace of its own.
 
-:func:`make` mounts what every container has, and ``volumes.py`` adds the rest. Then :func:`seal` hides and protects
+:func:`create` mounts what every container has, and ``volumes.py`` adds the rest. Then :func:`seal` hides and protects
 paths, and :func:`enter` makes the result ``/``. Targets are resolved beneath the new root by descriptor, so that no
 link in an image can lead outside.
 Source: OCI runtime specification, config-linux ("Default Filesystems", "Default Devices").
@@ -57,22 +57,22 @@ def make(spec: "Spec", user_namespace: int, step: Steps) -> int:
     mount("", "/", "", MS_REC | MS_PRIVATE)
     root = _mount_layers(spec, user_namespace, step)
     taken = taken_by(spec["mounts"])
-    kernels = INERT if spec["privileged"] else INERT | MS_RDONLY
-    for name, fstype, flags in (("proc", "proc", INERT), ("sys", "sysfs", kernels)):
+    sysfs_flags = INERT if spec["privileged"] else INERT | MS_RDONLY
+    for name, fstype, flags in (("proc", "proc", INERT), ("sys", "sysfs", sysfs_flags)):
         step("look at the image's /proc and /sys", f"/{name}")
-        with _directory(root, name) as place:
+        with _directory(root, name) as fd:
             # The /proc of a process namespace that exists already comes as a volume.
             if not taken(f"/{name}") and (name != "proc" or spec["pid"] not in ("pod", "target")):
                 step(f"mount {fstype} on /{name}", f"/{name}")
-                if name == "proc" and spec["pid"] == "host" and RIGHTS.is_confined:  # only its owner may mount it anew
-                    mount("/proc", _here(place), "", MS_BIND | MS_REC)
+                if name == "proc" and spec["pid"] == "host" and RIGHTS.is_confined:  # only its owner may mount it again
+                    mount("/proc", _here(fd), "", MS_BIND | MS_REC)
                 elif name == "sys":
-                    mount_sysfs(_here(place), flags)
+                    mount_sysfs(_here(fd), flags)
                 else:
-                    mount(fstype, _here(place), fstype, flags)
+                    mount(fstype, _here(fd), fstype, flags)
     if not taken("/sys/fs/cgroup"):
         step("mount cgroups on /sys/fs/cgroup", "/sys/fs/cgroup")
-        _mount_cgroups(root, spec["cgroup_mounts"], kernels)
+        _mount_cgroups(root, spec["cgroup_mounts"], sysfs_flags)
     if not taken("/dev"):
         _make_devices(root, spec, taken, step)
     if spec.get("mtab"):
@@ -86,7 +86,7 @@ def _here(fd: int) -> str:
 
 
 def _directory(root: int, name: str) -> Held:
-    """A directory in ``root``, which is made if it is absent. It may not be a link: an image would then choose where
+    """A directory in ``root``, which is created if missing. It must not be a link: an image would then choose where
     mounts, masks and devices go."""
     with suppress(FileExistsError):
         os.mkdir(name, 0o755, dir_fd=root)
@@ -94,14 +94,14 @@ def _directory(root: int, name: str) -> Held:
 
 
 def _mount_layers(spec: "Spec", user_namespace: int, step: Steps) -> int:
-    """Mount the overlay on its own upper directory: any other mount point would have to be made and removed."""
+    """Mount the overlay on its own upper directory: any other mount point would have to be created and removed."""
     lower, upper, work = spec["lower"], spec["upper"], spec["work"]
     if user_namespace >= 0:
         step("map the ids of the image's files")
         lower = map_ids(lower, f"{work}-lower", user_namespace)
     step("mount the root file system", upper)
-    # overlayfs leaves this mark when a volatile mount did not end cleanly, and then refuses the next. Here an attempt
-    # ended before its program ran, so no data is lost.
+    # overlayfs leaves this mark when a volatile mount was not unmounted cleanly, and then refuses the next. Here an
+    # attempt stopped before its program ran, so no data is lost.
     mark = f"{work}/work/incompat/volatile"
     for remove, path in ((os.unlink, f"{mark}/dirty"), (os.rmdir, mark)):
         with suppress(FileNotFoundError):
@@ -111,15 +111,15 @@ def _mount_layers(spec: "Spec", user_namespace: int, step: Steps) -> int:
 
 
 def _mount_cgroups(root: int, mounts: list, flags: int) -> None:
-    """Mount the cgroup hierarchies, each ``(type, data, directory)``. One that cannot be mounted is left out.
+    """Mount the cgroup hierarchies, each ``(type, data, directory)``. One that cannot be mounted is skipped.
 
     As with runc, v2 shows the root of the container's cgroup namespace, which may be the node's, and each hierarchy of
-    v1 shows only the container's own cgroup. A mount does that if it is made in a new cgroup namespace.
+    v1 shows only the container's own cgroup. A mount does that if it is created in a new cgroup namespace.
     """
-    with Held(openat2(root, "/sys/fs/cgroup", os.O_PATH)) as place:
+    with Held(openat2(root, "/sys/fs/cgroup", os.O_PATH)) as fd:
         if len(mounts) == 1 and not mounts[0][2]:
-            return mount(mounts[0][0], _here(place), mounts[0][0], flags)
-        mount("tmpfs", _here(place), "tmpfs", INERT, "mode=755,size=64k")
+            return mount(mounts[0][0], _here(fd), mounts[0][0], flags)
+        mount("tmpfs", _here(fd), "tmpfs", INERT, "mode=755,size=64k")
     with (
         Held(openat2(root, "/sys/fs/cgroup", os.O_PATH)) as top,
         Held(os.open("/proc/self/ns/cgroup", os.O_RDONLY)) as namespace,
@@ -135,9 +135,9 @@ def _mount_cgroups(root: int, mounts: list, flags: int) -> None:
 
 def _make_devices(root: int, spec: "Spec", taken: Callable, step: Steps) -> None:
     step("look at the image's /dev", "/dev")
-    with _directory(root, "dev") as place:
+    with _directory(root, "dev") as fd:
         step("mount tmpfs on /dev", "/dev")
-        mount("tmpfs", _here(place), "tmpfs", MS_NOSUID | MS_STRICTATIME, "mode=755,size=65536k")
+        mount("tmpfs", _here(fd), "tmpfs", MS_NOSUID | MS_STRICTATIME, "mode=755,size=65536k")
     with _directory(root, "dev") as dev:
         for node in (*((name, "c", major, minor, 0o666, 0, 0) for name, major, minor in NODES), *spec["devices"]):
             step("make a device", f"/dev/{node[0]}")
@@ -171,11 +171,11 @@ def _make_node(dev: int, node: "Device") -> None:
 
 
 def _bind_node(dev: int, name: str, kind: str, number: int) -> None:
-    """Mount the node's own file of a device, with its owner and mode. In a user namespace the kernel makes no other."""
+    """Bind-mount the node's own device file, with its owner and mode. In a user namespace mknod is not allowed."""
     source = f"/dev/{name}"
     if not os.path.exists(source) or os.stat(source).st_rdev != number:
-        about = f"/sys/dev/{'block' if kind == 'b' else 'char'}/{os.major(number)}:{os.minor(number)}/uevent"
-        with open(about, "rb") as file:
+        uevent = f"/sys/dev/{'block' if kind == 'b' else 'char'}/{os.major(number)}:{os.minor(number)}/uevent"
+        with open(uevent, "rb") as file:
             source = "/dev/" + os.fsdecode(file.read().partition(b"DEVNAME=")[2].partition(b"\n")[0])
     with suppress(FileExistsError):
         os.mknod(name, stat.S_IFREG, dir_fd=dev)
@@ -194,8 +194,8 @@ def seal(root: int, spec: "Spec", step: Steps) -> None:
                 fd = openat2(root, path, os.O_PATH)
             except (FileNotFoundError, NotADirectoryError):
                 continue
-            with Held(fd) as place:
-                change(place)
+            with Held(fd) as target:
+                change(target)
     if spec["readonly_rootfs"]:
         step("make the working directory", spec["process"]["cwd"])
         os.close(ensure(root, spec["process"]["cwd"]))
@@ -203,16 +203,16 @@ def seal(root: int, spec: "Spec", step: Steps) -> None:
         mount("", _here(root), "", MS_BIND | MS_REMOUNT | MS_RDONLY | MS_RELATIME)
 
 
-def _mask(place: int) -> None:
-    if stat.S_ISDIR(os.stat(place).st_mode):
-        mount("tmpfs", _here(place), "tmpfs", MS_RDONLY | INERT, "size=0")
-    else:  # the node's /dev/null: the container's may lie in a volume, and be a link to anything
-        mount("/dev/null", _here(place), "", MS_BIND)
+def _mask(fd: int) -> None:
+    if stat.S_ISDIR(os.stat(fd).st_mode):
+        mount("tmpfs", _here(fd), "tmpfs", MS_RDONLY | INERT, "size=0")
+    else:  # the node's /dev/null: the container's may be in a volume, and be a link to anything
+        mount("/dev/null", _here(fd), "", MS_BIND)
 
 
-def _protect(place: int) -> None:
-    with Held(open_tree(place)) as tree:
-        move_mount(tree, place)
+def _protect(fd: int) -> None:
+    with Held(open_tree(fd)) as tree:
+        move_mount(tree, fd)
         make_readonly(tree)
 
 

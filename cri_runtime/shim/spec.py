@@ -31,7 +31,7 @@ class Mount(TypedDict):
     """``rro``: with all mounts below it."""
     propagation: Propagation
     recursive: NotRequired[bool]
-    """False: leave out the mounts below the source."""
+    """False: omit the mounts below the source."""
     idmap: NotRequired[bool]
     """Map the ids of the files to those of the pod's user namespace."""
     lower: NotRequired[list[str]]
@@ -76,7 +76,7 @@ class Process(TypedDict):
 
 
 class Hook(TypedDict):
-    """A program of the node that runs at a step of the container's life; see ``hooks.py``."""
+    """A program on the node that runs at a stage of the container's lifecycle; see ``hooks.py``."""
 
     name: str
     path: str
@@ -126,7 +126,7 @@ class Spec(TypedDict):
     tty: bool
     stdin: bool
     stdin_once: bool
-    """Close stdin when the first client that attached to it leaves."""
+    """Close stdin when the first client that attached to it disconnects."""
     init: bool
     """Run ``reaper.py`` as its first process."""
     log_path: str

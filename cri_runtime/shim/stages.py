@@ -1,4 +1,4 @@
-"""How a failure on the way into a container is reported: by step, errno and path."""
+"""Failures of container setup, which are reported by step, errno and path."""
 
 import os
 
@@ -16,7 +16,7 @@ class Failure(Exception):
 
     @staticmethod
     def of(step: str, err: BaseException) -> "Failure":
-        """The failure that ``err`` means when it ended ``step``."""
+        """Convert ``err``, which aborted ``step``, to a failure."""
         if isinstance(err, Failure):
             return err
         if isinstance(err, OSError):
@@ -25,13 +25,13 @@ class Failure(Exception):
 
 
 def whole(error: dict, exit_code: int) -> dict:
-    """Complete a failure that a process reported before it ended: its exit code is the errno."""
+    """Complete a failure that a process reported before it exited: its exit code is the errno."""
     errno = error.get("errno", exit_code)
     return {**error, "errno": errno, "text": error["text"] or os.strerror(errno)}
 
 
 class Steps:
-    """Remembers the current step, so that whoever catches a failure can name it."""
+    """Tracks the current step, so that the code that catches a failure can name it."""
 
     def __init__(self) -> None:
         self.current, self._path = "begin", ""
@@ -41,7 +41,7 @@ class Steps:
         self.current, self._path = name, path
 
     def failure(self, err: BaseException) -> Failure:
-        """The failure that ``err`` means when it ended the current step."""
+        """Convert ``err``, which aborted the current step, to a failure."""
         if self._path and isinstance(err, OSError) and err.errno:
             return Failure(self.current, err.errno, self._path, os.strerror(err.errno))
         return Failure.of(self.current, err)

@@ -12,7 +12,7 @@ CHUNK_BYTES = 64 << 10
 F_SETPIPE_SZ = 1031
 F_GETPIPE_SZ = 1032
 ATTACH_BACKLOG_BYTES = 1 << 20
-"""How far an attached client may lag before it is cut off. For one attached before the start, the container waits
+"""How far an attached client may lag before it is dropped. For one attached before the start, the container waits
 instead."""
 
 
@@ -32,7 +32,7 @@ class Output:
         loop.watch(fd, self._pump)
 
     def attach(self, fd: int, patient: bool = False) -> None:
-        """Copy further output to the pipe ``fd``. It is closed at the end, or when its reader leaves or lags.
+        """Copy further output to the pipe ``fd``. It is closed at EOF, or when its reader disconnects or lags.
 
         A ``patient`` one gets every byte: while it lags, the container waits.
         """
@@ -51,11 +51,11 @@ class Output:
     def finish(self) -> None:
         """Read what is still in the pipe, end the log's last line and close everything.
 
-        Another process may hold the pipe and write for ever, so read no more than a full pipe holds.
+        Another process may hold the pipe and write forever, so read no more than a full pipe holds.
         """
-        left = _capacity(self._fd)
-        while left > 0 and (taken := self._pump()):
-            left -= taken
+        remaining = _capacity(self._fd)
+        while remaining > 0 and (taken := self._pump()):
+            remaining -= taken
         self._close()
 
     def _pump(self) -> int:
@@ -84,7 +84,7 @@ class Output:
         return len(data)
 
     def _copy(self, fd: int, data: bytes) -> None:
-        if fd in self._held:  # the container has ended: the rest of its output waits as well
+        if fd in self._held:  # the container has exited: the rest of its output waits as well
             self._held[fd] += data
             return
         rest = _write(fd, data)

@@ -1,7 +1,7 @@
 """The supervisor of a pod: it holds the pod's namespaces, is the parent of its containers, and outlives the daemon.
 
 A supervisor is forked before it is needed: with namespaces like those of the last pod, but without a pod. It serves the
-daemon over the connection that it was forked with. When that has ended, it accepts a new one at ``supervisor.sock`` in
+daemon over the connection that it was forked with. When that closes, it accepts a new one at ``supervisor.sock`` in
 the pod's state directory. It writes a container's exit to disk before it reports it.
 """
 
@@ -59,11 +59,11 @@ def name_of(pod: str) -> str:
     return f"pod:{pod[:11]}"
 
 
-def main(kind: dict, connection: socket.socket, home: Home, empty_root: int) -> None:
-    """Make the namespaces of ``kind``, wait for the pod, and supervise it until told to quit. If the daemon goes away
-    before it sends a pod, return. ``home``: the node's mount namespace; ``empty_root``: see :mod:`pause`."""
+def main(kind: dict, connection: socket.socket, host_namespaces: Home, empty_root: int) -> None:
+    """Create the namespaces of ``kind``, wait for the pod, and supervise it until a quit request. Return if the daemon
+    exits before it sends a pod. ``empty_root``: see :mod:`pause`."""
     step = Steps()
-    supervisor = Supervisor(home, empty_root)
+    supervisor = Supervisor(host_namespaces, empty_root)
     failure: BaseException | None = None
     try:
         supervisor.make_namespaces(kind, step)
@@ -90,28 +90,28 @@ def main(kind: dict, connection: socket.socket, home: Home, empty_root: int) -> 
 class Supervisor:
     """The state of a supervisor, and its handlers for the daemon's requests.
 
-    The daemon describes a pod in two dictionaries. ``kind`` decides which namespaces are made: network, join (the path
-    of another pod's network namespace), ipc, pid (``pod``, ``host``, ...) and userns. ``pod`` repeats these and adds
-    state (its directory), shm_bytes, loopback (bring it up), id, hostname (empty: leave it) and sysctls. For a pod that
-    is made ahead of its request, ``ahead`` stands in place of the last three, which follow with the request ``settle``.
+    The daemon describes a pod in two dictionaries. ``kind`` decides which namespaces are created: network, join (the
+    path of another pod's network namespace), ipc, pid (``pod``, ``host``, ...) and userns. ``pod`` repeats these and
+    adds state (its directory), shm_bytes, loopback (bring it up), id, hostname (empty: leave it) and sysctls. For a
+    pre-created sandbox, ``ahead`` replaces the last three, which follow with the request ``settle``.
     """
 
-    def __init__(self, home: Home, empty_root: int) -> None:
-        self._home, self._empty_root = home, empty_root
+    def __init__(self, host_namespaces: Home, empty_root: int) -> None:
+        self._host_namespaces, self._empty_root = host_namespaces, empty_root
         self._state = ""
         self._loop = Loop()
         self._channel: Channel | None = None
         self._containers: dict = {}
         self._execs: list = []
         self._stopping: list = []
-        self._dying = self._ahead = False
+        self._dying = self._precreated = False
         self._pod_init = self._pod_pid_namespace = self._pod_proc = self._user_namespace = -1
 
     # --- the pod
 
     def make_namespaces(self, kind: dict, step: Steps) -> None:
-        """Make everything that can exist before the pod is known. The kernel removes it when this process ends. Raises
-        OSError."""
+        """Create everything that can exist before the pod is known. The kernel removes it when this process exits.
+        Raises OSError."""
         set_name(SPARE)
         prctl(PR_SET_CHILD_SUBREAPER, 1)
         step("make namespaces")
@@ -138,7 +138,7 @@ class Supervisor:
         self._listen_to_children()
 
     def take(self, pod: dict, step: Steps) -> None:
-        """Become the supervisor of ``pod``. Raises OSError; :meth:`unmake` undoes it."""
+        """Become the supervisor of ``pod``. Raises OSError; :meth:`tear_down` undoes it."""
         self._state = pod["state"]
         if pod["network"] == "pod":
             step("pin the network namespace")
@@ -157,23 +157,23 @@ class Supervisor:
         mount("shm", shared, "tmpfs", MS_NOSUID | MS_NODEV | MS_NOEXEC, f"mode=700,size={pod['shm_bytes']}")
         if pod["ipc"] == "pod":
             _make_shm(f"{shared}/{SHM}", pod.get("userns"))
-        self._ahead = pod.get("ahead", False)
-        if not self._ahead:
-            _settle(pod, step)
+        self._precreated = pod.get("ahead", False)
+        if not self._precreated:
+            _apply_settings(pod, step)
 
     def _make_pod_init(self) -> None:
         """Start process 1 of a pod whose containers share a process namespace. It reaps orphans and does nothing else;
         see :mod:`pause`."""
-        self._life, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_STREAM)
-        self._pod_init = pause.start(theirs.fileno(), self._empty_root)
-        theirs.close()
+        self._pause_socket, child_end = socket.socketpair(socket.AF_UNIX, socket.SOCK_STREAM)
+        self._pod_init = pause.start(child_end.fileno(), self._empty_root)
+        child_end.close()
         self._pod_pid_namespace = os.open(f"/proc/{self._pod_init}/ns/pid", os.O_RDONLY | os.O_CLOEXEC)
 
     def unmake(self) -> None:
         """Undo what would outlive this process: the mounts. Idempotent."""
         if self._pod_init > 0:
             os.kill(self._pod_init, signal.SIGKILL)
-            # The event loop does not reap now, so do it here. Process 1 is the last of its namespace to end.
+            # The event loop does not reap now, so do it here. Process 1 is the last of its namespace to exit.
             while os.waitpid(-1, 0)[0] != self._pod_init:
                 pass
             self._pod_init = -1
@@ -191,12 +191,12 @@ class Supervisor:
         signal.set_wakeup_fd(wake_writer, warn_on_full_buffer=False)
         self._loop.watch(self._wake, self._reap)
 
-    def serve(self, connection: socket.socket, listener: socket.socket, birth: int) -> None:
-        """Answer the request with the number ``birth``, which brought the pod, and serve until told to quit."""
+    def serve(self, connection: socket.socket, listener: socket.socket, pod_seq: int) -> None:
+        """Respond to the request ``pod_seq``, which brought the pod, and serve until a quit request."""
         self._listener = listener
         self._loop.watch(listener.fileno(), self._accept)
         self._adopt(connection)
-        self._send({"seq": birth, "ok": {"pid": os.getpid()}})
+        self._send({"seq": pod_seq, "ok": {"pid": os.getpid()}})
         self._loop.run()
 
     def _accept(self) -> None:
@@ -209,17 +209,17 @@ class Supervisor:
         if self._channel:
             self._channel.close()
             self._channel = None
-            self._end_execs()
+            self._kill_execs()
         self._channel = Channel(self._loop, connection, self._on_request, self._on_end)
 
     def _on_end(self) -> None:
         self._channel = None
-        self._end_execs()
-        if self._ahead:  # made ahead of a request that will not come
+        self._kill_execs()
+        if self._precreated:  # pre-created for a request that will not come
             self.unmake()
             self._loop.stopping = True
 
-    def _end_execs(self) -> None:
+    def _kill_execs(self) -> None:
         """Kill the commands that run in containers: only the daemon that is gone knew their deadlines and awaited their
         exits."""
         for running in self._execs:
@@ -236,23 +236,23 @@ class Supervisor:
     def _on_request(self, request: dict, fds: list) -> None:
         handler = getattr(self, f"_do_{request['op']}")
         try:
-            answer = handler(request, fds)
+            response = handler(request, fds)
         except (OSError, Failure, KeyError, ValueError) as err:
             failure = Failure.of(request["op"], err)
             self._send({"seq": request["seq"], "error": failure.to_dict()})
             return
-        if answer is not None:
-            self._send({"seq": request["seq"], "ok": answer[0]}, answer[1])
+        if response is not None:
+            self._send({"seq": request["seq"], "ok": response[0]}, response[1])
 
-    # --- requests: each handler returns (ok, fds), or None if the answer is sent later
+    # --- requests: each handler returns (ok, fds), or None if the response is sent later
 
     def _do_settle(self, request: dict, fds: list) -> tuple:
         step = Steps()
         try:
-            _settle(request, step)
+            _apply_settings(request, step)
         except OSError as err:
             raise Failure.of(step.current, err) from err
-        self._ahead = False
+        self._precreated = False
         return {}, ()
 
     def _do_prepare(self, request: dict, fds: list) -> None:
@@ -262,17 +262,17 @@ class Supervisor:
         container = Container(self._loop, directory)
         if process := container.spec.get("target_process"):
             with _open_process(*process) as target:
-                container.prepare(self._home, self._user_namespace, (target, Processes("/proc", target)))
+                container.prepare(self._host_namespaces, self._user_namespace, (target, Processes("/proc", target)))
         else:
-            container.prepare(self._home, self._user_namespace, self._others(container.spec))
+            container.prepare(self._host_namespaces, self._user_namespace, self._shared_pid_namespace(container.spec))
         return container
 
     def _do_start(self, request: dict, outputs: list) -> None:
         name, seq = request["container"], request["seq"]
 
         # These callbacks do not refer to the container, which refers to them: its memory is freed at once.
-        def on_started(answer: dict) -> None:
-            self._send({"seq": seq, **answer})
+        def on_started(response: dict) -> None:
+            self._send({"seq": seq, **response})
 
         def on_exited(status: dict) -> None:
             self._send({"event": "exited", "container": name, "status": status})
@@ -293,12 +293,12 @@ class Supervisor:
             raise
         self._containers[name] = container
 
-    def _others(self, spec: "Spec") -> tuple:
+    def _shared_pid_namespace(self, spec: "Spec") -> tuple:
         """The process namespace that the container joins, and the source of its ``/proc``; empty if it joins none.
         Raises Failure."""
         if spec["pid"] == "pod":
             if self._pod_proc < 0:
-                _, (self._pod_proc,), _, _ = socket.recv_fds(self._life, 1, 1)
+                _, (self._pod_proc,), _, _ = socket.recv_fds(self._pause_socket, 1, 1)
             return self._pod_pid_namespace, Processes("/", self._pod_proc)
         if spec["pid"] == "target":
             target = self._running(spec["target"]).pidfd
@@ -423,17 +423,17 @@ class Supervisor:
         if pid == self._pod_init:
             self._pod_init = -1
             self._dying = True  # the containers end as well: the kernel kills a process namespace with its process 1
-            self._maybe_die()
+            self._maybe_exit()
             return
         # A container that may trace others can pass off one process as an exec that is starting. So ``pid`` may belong
-        # to an exec and to a container: end both.
+        # to an exec and to a container: handle both.
         for running in list(self._execs):
             if running.ended(pid, code):
                 self._execs.remove(running)
         for name, container in list(self._containers.items()):
             if container.pid != pid:
                 continue
-            # Ended before its start: the start request makes a new one, and reports the cause if that fails too.
+            # Exited before its start: the start request creates a new one, and reports the cause if that fails too.
             if container.waiting:
                 container.pid = -1
                 container.discard()
@@ -441,10 +441,10 @@ class Supervisor:
                 self._maybe_stopped()
             else:
                 container.reaped(code)
-            self._maybe_die()
+            self._maybe_exit()
 
-    def _maybe_die(self) -> None:
-        """End once the pod's process 1 has ended and the exits of all containers are on disk."""
+    def _maybe_exit(self) -> None:
+        """Exit once the pod's process 1 has exited and the exits of all containers are on disk."""
         if self._dying and not any(container.pid > 0 for container in self._containers.values()):
             self.unmake()
             self._loop.stopping = True
@@ -456,14 +456,14 @@ def _exit_code(status: int) -> int:
 
 
 def _make_shm(path: str, ids: "dict | None") -> None:
-    """Make the directory for /dev/shm: writable by everybody, owned by the pod's root user. Raises OSError."""
+    """Create the directory for /dev/shm: world-writable, owned by the pod's root user. Raises OSError."""
     os.mkdir(path)
     os.chmod(path, 0o1777)  # whatever the umask
     if ids:
         os.chown(path, ids["uid"], ids["gid"])
 
 
-def _settle(pod: dict, step: Steps) -> None:
+def _apply_settings(pod: dict, step: Steps) -> None:
     """Apply what differs between pods of one kind: the name, the host name and sysctls. Raises OSError."""
     set_name(name_of(pod["id"]))
     if pod["hostname"]:

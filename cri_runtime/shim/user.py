@@ -1,4 +1,4 @@
-"""A pod's user namespace: made once, and entered by each process of the pod after all other namespaces.
+"""A pod's user namespace: created once, and entered by each process of the pod after all other namespaces.
 
 The node's root user builds the root file systems before that. So the mounts and devices of a pod belong to the node,
 and the pod's processes can do to them what an unprivileged user can. Source: user_namespaces(7).
@@ -20,16 +20,16 @@ KINDS = ("net", "uts", "ipc")
 
 
 def make(ids: "UserNamespace", flags: int) -> int:
-    """Make the user namespace, and the pod's other new namespaces (``flags``), which it owns. Join the others, and
-    return a descriptor of the user namespace. A child makes them all, and is killed afterwards. Raises OSError."""
-    ours = {kind: os.stat(f"/proc/self/ns/{kind}").st_ino for kind in KINDS}
+    """Create the user namespace, and the pod's other new namespaces (``flags``), which it owns. Join the others, and
+    return a descriptor of the user namespace. A child creates them all, and is killed afterwards. Raises OSError."""
+    current = {kind: os.stat(f"/proc/self/ns/{kind}").st_ino for kind in KINDS}
     go, proceed = os.pipe2(os.O_CLOEXEC)
     ready, ready_writer = os.pipe2(os.O_CLOEXEC)
     pid, pidfd = clone3(CLONE_NEWUSER)
     if pid == 0:
         os.close(proceed)
         os.close(ready)
-        _be_founder(flags, go, ready_writer)
+        _run_namespace_holder(flags, go, ready_writer)
     try:
         os.close(go)
         os.close(ready_writer)
@@ -40,7 +40,7 @@ def make(ids: "UserNamespace", flags: int) -> int:
             raise OSError(0, "the namespaces could not be made", "")
         namespace = os.open(f"/proc/{pid}/ns/user", os.O_RDONLY | os.O_CLOEXEC)
         for kind in KINDS:
-            _join(f"/proc/{pid}/ns/{kind}", ours[kind])
+            _join(f"/proc/{pid}/ns/{kind}", current[kind])
         return namespace
     finally:
         os.kill(pid, signal.SIGKILL)
@@ -52,13 +52,13 @@ def make(ids: "UserNamespace", flags: int) -> int:
             os.close(fd)
 
 
-def _be_founder(flags: int, go: int, ready_writer: int) -> None:
+def _run_namespace_holder(flags: int, go: int, ready_writer: int) -> None:
     try:
         signal.set_wakeup_fd(-1)
         if os.read(go, 1):
             unshare(flags)
             os.write(ready_writer, b"1")
-            os.read(go, 1)  # until this process is killed, or its parent has ended
+            os.read(go, 1)  # until this process is killed, or its parent has exited
     finally:
         os._exit(0)
 
@@ -73,7 +73,7 @@ def _join(path: str, own: int) -> None:
 
 
 def give_streams(spec: "Spec", fds: tuple) -> None:
-    """Give a process's streams to its user: programs open them by name, as /dev/stdout. Raises OSError."""
+    """Make a process's user the owner of its streams: programs open them by name, as /dev/stdout. Raises OSError."""
     uid, gid = spec["process"]["uid"], spec["process"]["gid"]
     if spec["userns"]:
         uid, gid = uid + spec["userns"]["uid"], gid + spec["userns"]["gid"]

@@ -1,5 +1,5 @@
 """The mounts that a container gets from elsewhere: volumes, files, images, its terminal. The supervisor opens their
-sources, and the first process adds them to the root that it has made (``rootfs.py``).
+sources, and the first process adds them to the root that it has set up (``rootfs.py``).
 
 Sources on the host are opened (open_tree) in the host's mount namespace, so that they keep their propagation. Targets
 are resolved beneath the new root by descriptor, so that no link in an image can lead outside.
@@ -92,7 +92,7 @@ class Tree:
         self.attach(root)
 
     def attach(self, root: int, is_file: bool = False) -> None:
-        """Attach the mount to its target beneath ``root``, which is made if it is absent. Raises OSError."""
+        """Attach the mount to its target beneath ``root``, which is created if missing. Raises OSError."""
         with Held(ensure(root, self.target, is_file=is_file)) as target:
             self.check(root, target)
             move_mount(self.tree, target, self.target)
@@ -101,14 +101,14 @@ class Tree:
         """Refuse a target that is not allowed. Raises OSError."""
 
     def close(self) -> None:
-        """Close the descriptor. A mount that was not attached ends with it. Idempotent."""
+        """Close the descriptor. A mount that was not attached is destroyed with it. Idempotent."""
         if self.tree >= 0:
             os.close(self.tree)
             self.tree = -1
 
 
 class Terminals(Tree):
-    """``/dev/pts`` of a container with a terminal. It is made before the first process, whose terminal comes from
+    """``/dev/pts`` of a container with a terminal. It is created before the first process, whose terminal comes from
     it."""
 
     target = "/dev/pts"
@@ -121,28 +121,28 @@ class Terminals(Tree):
         return f"mount devpts on {self.target}"
 
     def prepare(self, user_namespace: int) -> None:
-        """Make the mount. Raises OSError."""
+        """Create the mount. Raises OSError."""
         self.tree = detached("devpts", self.options, MOUNT_ATTR_NOSUID | MOUNT_ATTR_NOEXEC)
 
 
 class Processes(Tree):
-    """``/proc`` of a container that joins an existing process namespace. Only a process in that namespace can make such
-    a mount, so copy one: from ``path`` in the mount namespace ``where``, a descriptor of it or the pidfd of a process
+    """``/proc`` of a container that joins an existing process namespace. Only a process in that namespace can create
+    such a mount, so copy one: from ``path`` in the mount ``namespace``, a descriptor of it or the pidfd of a process
     in it."""
 
     target = "/proc"
 
-    def __init__(self, path: str, where: int) -> None:
-        self._path, self._where = path, where
+    def __init__(self, path: str, namespace: int) -> None:
+        self._path, self._namespace = path, namespace
 
     def prepare(self, user_namespace: int) -> None:
         """Copy the mount. Raises OSError."""
-        with Held(os.open("/proc/self/ns/mnt", os.O_RDONLY | os.O_CLOEXEC)) as here:
-            setns(self._where, CLONE_NEWNS)
+        with Held(os.open("/proc/self/ns/mnt", os.O_RDONLY | os.O_CLOEXEC)) as current:
+            setns(self._namespace, CLONE_NEWNS)
             try:
                 self.tree = open_tree(self._path, recursive=False)
             finally:
-                setns(here, CLONE_NEWNS)
+                setns(current, CLONE_NEWNS)
         # "self" exists only in a /proc that shows this process, so that of another namespace lacks it.
         if type_of(self.tree) != PROC_SUPER_MAGIC or os.access("self", os.F_OK, dir_fd=self.tree):
             raise PermissionError(errno.EPERM, "the target has not its own processes there", self._path)
@@ -224,8 +224,8 @@ class Bind(Tree):
     def execute(self, root: int) -> None:
         """Mount it beneath ``root``. Raises OSError."""
         self.attach(root, not stat.S_ISDIR(os.stat(self.tree).st_mode))
-        here = f"/proc/self/fd/{self.tree}"
-        mount("", here, "", MS_REC | PROPAGATION[self.propagation])
+        path = f"/proc/self/fd/{self.tree}"
+        mount("", path, "", MS_REC | PROPAGATION[self.propagation])
         if self.readonly == "ro":
             make_readonly(self.tree)
         elif self.readonly == "rro":
@@ -237,7 +237,7 @@ class Bind(Tree):
 
 
 class ImageVolume(Tree):
-    """The layers of an image, or what lies at ``sub_path`` in them, mounted read-only on a path of the container."""
+    """The layers of an image, or ``sub_path`` in them, mounted read-only on a path of the container."""
 
     def __init__(self, lower: list, sub_path: str, scratch: str, target: str) -> None:
         self.lower, self.sub_path, self.scratch, self.target = lower, sub_path, scratch, target
@@ -252,7 +252,7 @@ class ImageVolume(Tree):
         return f"mount an image of {len(self.lower)} layers on {self.target}"
 
     def execute(self, root: int) -> None:
-        """Merge the layers, and mount the wanted part of them beneath ``root``. Raises OSError.
+        """Merge the layers, and mount the requested part of them beneath ``root``. Raises OSError.
 
         An overlay without an upper directory needs two layers; a single one is bind-mounted.
         """
@@ -301,7 +301,7 @@ class Volume(Tree):
             st, top = os.stat(place), os.stat(root)
             if st.st_dev != top.st_dev or os.path.samestat(st, top):
                 return  # the path is on another mount, such as /sys, or is the root itself
-            if self.owner and st.st_uid == 0:  # new, and made by the node's root user
+            if self.owner and st.st_uid == 0:  # new, and created by the node's root user
                 os.chown(f"/proc/self/fd/{place}", self.owner["uid"], self.owner["gid"])
             self.tree = open_tree(place)
         self.attach(root)
@@ -313,18 +313,18 @@ def map_ids(lower: list, scratch: str, user_namespace: int) -> list:
     if RIGHTS.is_confined:  # the kernel refuses it; the daemon has copied the layers of the root instead
         return lower
     os.makedirs(scratch, 0o700, exist_ok=True)
-    places = []
+    paths = []
     for number, layer in enumerate(lower):
-        place = f"{scratch}/{number}"
-        os.makedirs(place, 0o700, exist_ok=True)
+        path = f"{scratch}/{number}"
+        os.makedirs(path, 0o700, exist_ok=True)
         with (
             Held(open_tree(layer, recursive=False)) as tree,
-            Held(os.open(place, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)) as target,
+            Held(os.open(path, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)) as target,
         ):
             mount_setattr(tree, MOUNT_ATTR_IDMAP, userns=user_namespace, subject=layer)
-            move_mount(tree, target, place)
-        places.append(place)
-    return places
+            move_mount(tree, target, path)
+        paths.append(path)
+    return paths
 
 
 def plan(spec: "Spec", processes: "Processes | None" = None) -> list:
@@ -335,11 +335,11 @@ def plan(spec: "Spec", processes: "Processes | None" = None) -> list:
     volumes += [Terminals(terminals(spec))] if spec["tty"] else []
     volumes += [Bind(spec["shm"], "/dev/shm"), *(Volume(path, spec["userns"]) for path in spec["volumes"])]
     binds = [_wanted(row) for row in spec["mounts"]]
-    return [each for each in volumes if not taken(each.target)] + sorted(binds, key=_depth)
+    return [volume for volume in volumes if not taken(volume.target)] + sorted(binds, key=_depth)
 
 
-def _depth(wanted: Tree) -> int:
-    return wanted.target.rstrip("/").count("/")
+def _depth(volume: Tree) -> int:
+    return volume.target.rstrip("/").count("/")
 
 
 def _wanted(row: "Mount") -> Tree:
@@ -350,7 +350,7 @@ def _wanted(row: "Mount") -> Tree:
 
 
 def add(root: int, operations: list, step: Steps) -> None:
-    """Carry out the operations beneath ``root``. Raises OSError."""
+    """Execute the mount operations beneath ``root``. Raises OSError."""
     for operation in operations:
         step(operation.describe())
         operation.execute(root)

@@ -21,17 +21,17 @@ def main(connection: socket.socket) -> None:
     prctl(PR_SET_DUMPABLE, 0)
     pause.executable()
     for number in signal.valid_signals() - set(IGNORED):
-        # Containers would inherit what the daemon's parent ignores. A shell, for instance, ignores SIGQUIT in its
+        # Containers would inherit what the daemon's parent ignores. A shell, for example, ignores SIGQUIT in its
         # background jobs.
         if signal.getsignal(number) == signal.SIG_IGN:
             signal.signal(number, signal.SIG_DFL)
     for number in (signal.SIGCHLD, signal.SIGINT, signal.SIGHUP, signal.SIGTERM):
         signal.signal(number, signal.SIG_IGN)  # SIGCHLD: the kernel reaps the supervisors, which inherit the rest
-    home = Home()
+    host_namespaces = Home()
     empty_root = pause.empty_root()
-    setns(home.mounts)
+    setns(host_namespaces.mounts)
     reader = messages.Reader(connection)
-    # Forked pages stay shared while nobody writes to them. The garbage collector writes to every object that it checks:
+    # Forked pages stay shared until they are written to. The garbage collector writes to every object that it checks:
     # excluding those of this process saves 1.8 MiB per supervisor.
     gc.freeze()
     while True:
@@ -45,4 +45,6 @@ def main(connection: socket.socket) -> None:
     connection.close()
     os.setsid()
     ((request, (fd,)),) = reader.cut()
-    supervisor.main(request["kind"], socket.socket(socket.AF_UNIX, socket.SOCK_STREAM, 0, fd), home, empty_root)
+    supervisor.main(
+        request["kind"], socket.socket(socket.AF_UNIX, socket.SOCK_STREAM, 0, fd), host_namespaces, empty_root
+    )

@@ -1,8 +1,8 @@
 """``.dockerignore``: decides which files of a directory are not in the build context. Pure.
 
 Source: the Dockerfile reference, ".dockerignore file". Patterns are those of Go's ``filepath.Match`` with ``**``. The
-last matching one decides, ``!`` includes files again, and a directory stands for all files below it. As in docker,
-that holds only for a pattern that changed the directory's own verdict: after ``**/*.md``, ``!docs`` includes nothing.
+last match wins, ``!`` re-includes files, and a directory stands for all files below it. As in Docker, that applies
+only to a pattern that changed the directory's own verdict: after ``**/*.md``, ``!docs`` includes nothing.
 """
 
 import posixpath
@@ -47,11 +47,11 @@ class Ignore:
 
     @property
     def patterns(self) -> list[str]:
-        """The patterns without comments, blanks and needless parts of paths, as a BuildKit client takes them."""
+        """The normalized patterns without comments and blank lines, in the form that a BuildKit client accepts."""
         return ["!" * rule.keeps + "/".join(rule.names) for rule in self._rules if rule.names != ("",)]
 
     def excludes(self, path: str) -> bool:
-        """Whether the file or directory ``path`` (relative, with ``/``) is left out."""
+        """Whether the file or directory ``path`` (relative, with ``/``) is excluded."""
         if not self._rules:
             return False
         applied: set[int] = set()  # the rules that changed the verdict of a directory above
@@ -92,17 +92,17 @@ def _parents(path: str) -> Sequence[str]:
 
 def _may_be_below(pattern: Sequence[str], names: Sequence[str]) -> bool:
     """Whether a pattern can match something below a directory."""
-    for wanted, name in zip(pattern, names, strict=False):
-        if "**" in wanted or "[" in wanted or "\\" in wanted:  # these may stand for a slash
+    for component, name in zip(pattern, names, strict=False):
+        if "**" in component or "[" in component or "\\" in component:  # these may stand for a slash
             return True
-        if not _compile(wanted).fullmatch(name):
+        if not _compile(component).fullmatch(name):
             return False
     return len(pattern) > len(names)
 
 
 def _compile(pattern: str) -> re.Pattern[str]:
     """Raises re.error."""
-    if re.fullmatch(r"\*\*[^/*?\[\]\\][^*?\[\]\\]*", pattern):  # such as **.md: every path with this end
+    if re.fullmatch(r"\*\*[^/*?\[\]\\][^*?\[\]\\]*", pattern):  # such as **.md: every path with this suffix
         return re.compile(".*" + re.escape(pattern[2:]), re.DOTALL)
     return re.compile(_PART.sub(_translate, pattern), re.DOTALL)
 

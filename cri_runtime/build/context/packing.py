@@ -22,13 +22,13 @@ def is_archive(head: bytes) -> bool:
 
 
 def tar_directory(context: Path, ignore: Ignore) -> Iterator[bytes]:
-    """The directory as a tar stream in pieces: sorted, owned by root, of any depth. Raises BuildError, which names
+    """The directory as a tar stream in chunks: sorted, owned by root, of any depth. Raises BuildError, which names
     an unreadable file."""
-    folders = [""]
+    pending = [""]
     links: dict[tuple[int, int], str] = {}
     try:
-        while folders:
-            prefix = folders.pop()
+        while pending:
+            prefix = pending.pop()
             with os.scandir(f"{context}/{prefix}") as listing:
                 entries = sorted(listing, key=lambda entry: entry.name)
             inner = [entry for entry in entries if entry.is_dir(follow_symlinks=False)]
@@ -39,14 +39,14 @@ def tar_directory(context: Path, ignore: Ignore) -> Iterator[bytes]:
             for entry in inner:
                 if not ignore.excludes(prefix + entry.name):
                     yield from _entry(entry, prefix + entry.name, links)
-            folders += [f"{prefix}{entry.name}/" for entry in reversed(inner)]
+            pending += [f"{prefix}{entry.name}/" for entry in reversed(inner)]
     except OSError as err:
         raise BuildError(0, f"cannot send the build context: {err}") from err
     yield b"\0" * tarfile.BLOCKSIZE * 2
 
 
 def joined(chunks: Iterable[bytes]) -> Iterator[bytes]:
-    """Join small pieces, so that each message has a reasonable size."""
+    """Join small chunks, so that each message has a reasonable size."""
     data = bytearray()
     for chunk in chunks:
         data += chunk

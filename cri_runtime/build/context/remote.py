@@ -17,7 +17,7 @@ _TIMEOUT_S = 60
 
 
 def is_repository(context: str) -> bool:
-    """Whether a context is a git repository: ``https://host/name.git#REF:FOLDER`` and its like."""
+    """Whether a context is a git repository, such as ``https://host/name.git#REF:DIR``."""
     return _GIT.match(context) is not None
 
 
@@ -37,18 +37,18 @@ def clone(context: str, opened: ExitStack) -> Path:
     if context.startswith("github.com/"):
         address, mark, rest = f"https://{context}".partition("#")
         context = f"{address.removesuffix('/').removesuffix('.git')}.git{mark}{rest}"
-    folder = Path(opened.enter_context(tempfile.TemporaryDirectory(prefix="knarr-context-")))
+    directory = Path(opened.enter_context(tempfile.TemporaryDirectory(prefix="knarr-context-")))
     repository = parse_repository(context)
     if repository is None:
-        raise BuildError(0, f"{context} is no address of a git repository")
-    asyncio.run(fetch(repository, folder))
-    return inside(folder, repository.folder)
+        raise BuildError(0, f"{context} is not a git repository URL")
+    asyncio.run(fetch(repository, directory))
+    return inside(directory, repository.folder)
 
 
-def inside(folder: Path, name: str) -> Path:
-    """A directory below ``folder``. The files are untrusted, so refuse links that leave it. Raises BuildError."""
-    path = (folder / name).resolve()
-    if not path.is_dir() or not path.is_relative_to(folder.resolve()):
+def inside(root: Path, name: str) -> Path:
+    """Resolve a directory below ``root``. The files are untrusted, so reject links that escape. Raises BuildError."""
+    path = (root / name).resolve()
+    if not path.is_dir() or not path.is_relative_to(root.resolve()):
         raise BuildError(0, f'the repository has no directory "{name}"')
     return path
 
@@ -69,12 +69,15 @@ def download(url: str, opened: ExitStack) -> IO[bytes]:
         request.add_unredirected_header(*login.split(": ", 1))  # not sent to other servers after a redirect
     spool = opened.enter_context(tempfile.TemporaryFile())  # noqa: SIM115 (opened closes it)
     try:
-        with open_url(request, _TIMEOUT_S) as answer:
-            packed = answer.headers.get("Content-Encoding", "") in ("gzip", "x-gzip")  # some servers compress anyway
-            shutil.copyfileobj(gzip.GzipFile(fileobj=answer) if packed else answer, spool)
+        with open_url(request, _TIMEOUT_S) as response:
+            is_compressed = response.headers.get("Content-Encoding", "") in (
+                "gzip",
+                "x-gzip",
+            )  # some servers compress anyway
+            shutil.copyfileobj(gzip.GzipFile(fileobj=response) if is_compressed else response, spool)
     except urllib.error.HTTPError as err:
         raise BuildError(
-            0, f"cannot fetch the build context {url}: the server answers {err.code} {err.reason}"
+            0, f"cannot fetch the build context {url}: the server returned {err.code} {err.reason}"
         ) from err
     except (OSError, ValueError, http.client.HTTPException, EOFError) as err:
         raise BuildError(0, f"cannot fetch the build context {url}: {getattr(err, 'reason', err)}") from err

@@ -1,4 +1,4 @@
-"""The part of HTTP/1.1 that a server needs to upgrade connections: reads the head of one request and answers it.
+"""The part of HTTP/1.1 that a server needs to upgrade connections: reads the head of one request and responds.
 
 Source: RFC 9112. No library is used, since a library's server owns the socket, which the upgrade to SPDY needs.
 """

@@ -1,4 +1,4 @@
-"""Carries one forwarded connection between a client and a port inside a pod."""
+"""Relays one forwarded connection between a client and a port inside a pod."""
 
 import asyncio
 import socket

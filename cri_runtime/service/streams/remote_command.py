@@ -1,4 +1,4 @@
-"""Exec and attach: relays the streams of one process over one connection, until one of them ends.
+"""Exec and attach: relays the streams of one process over one connection, until either side closes.
 
 ``Channels`` is the connection (WebSocket or SPDY), ``Session`` the process. Nothing is buffered: the next chunk is read
 from one side only after the last one was sent on the other.
@@ -15,8 +15,8 @@ from knarr.streams.channels import RESIZE, STDERR, STDIN, STDOUT, Input
 from knarr.streams.sizes import SizeReader
 
 LINGER_S = 0.5
-"""How long to wait for further output after a command's exit, seconds: a background child may keep the pipe open for
-ever."""
+"""How long to wait for further output after a command's exit, seconds: a background child may keep the pipe open
+forever."""
 
 
 class Channels(Protocol):
@@ -42,7 +42,7 @@ class Output:
     reading: bool = False  # waiting for the process, not for the client
 
     async def copy(self, channels: Channels) -> None:
-        """Copy until the output's end. Once the client has left, discard it: the process may have input to read yet."""
+        """Copy until EOF. Once the client has disconnected, discard the output: the process may still read input."""
         while data := await self._read():
             try:
                 await channels.send(self.channel, data)
@@ -61,23 +61,23 @@ class Output:
 
 
 async def serve_session(session: Session, channels: Channels) -> None:
-    """Relay ``session`` until its process ends, then send the exit code, or until the client has disconnected
-    and the process has got all of its input.
+    """Relay ``session`` until its process exits, then send the exit code, or until the client has disconnected
+    and the process has received all of its input.
 
     Closes the session. Raises ConnectionError if the connection to the client is lost.
     """
     try:
-        code = await _first_end(session, channels)
+        code = await _relay(session, channels)
     finally:
         session.close()
     if code is not None:
         await channels.finish(status.exited(code))
 
 
-async def _first_end(session: Session, channels: Channels) -> int | None:
+async def _relay(session: Session, channels: Channels) -> int | None:
     """The exit code, or None if the client disconnected first."""
-    client = asyncio.create_task(_take_input(session, channels), name="stream-input")
-    process = asyncio.create_task(_give_output(session, channels), name="stream-output")
+    client = asyncio.create_task(_relay_input(session, channels), name="stream-input")
+    process = asyncio.create_task(_relay_output(session, channels), name="stream-output")
     tasks = (client, process)
     try:
         await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
@@ -91,7 +91,7 @@ async def _first_end(session: Session, channels: Channels) -> int | None:
         await asyncio.gather(*tasks, return_exceptions=True)
 
 
-async def _take_input(session: Session, channels: Channels) -> None:
+async def _relay_input(session: Session, channels: Channels) -> None:
     sizes = SizeReader()
     while (message := await channels.receive()) is not None:
         if message.channel == STDIN:
@@ -106,13 +106,13 @@ async def _feed(session: Session, message: Input) -> None:
         return
     try:
         await write_all(session.stdin, message.data)
-    except OSError:  # the process closed its input, or ended
+    except OSError:  # the process closed its input, or exited
         session.close_stdin()
     if message.end:
         session.close_stdin()
 
 
-async def _give_output(session: Session, channels: Channels) -> int:
+async def _relay_output(session: Session, channels: Channels) -> int:
     pairs = ((session.stdout, STDOUT), (None if session.tty else session.stderr, STDERR))
     outputs = [Output(fd, channel) for fd, channel in pairs if fd is not None]
     copies = {asyncio.create_task(output.copy(channels), name=f"stream-{output.channel}") for output in outputs}
@@ -141,7 +141,7 @@ async def _wait_and_watch(session: Session, copies: set[asyncio.Task[None]]) -> 
 
 
 async def _drain(outputs: list[Output], copies: set[asyncio.Task[None]]) -> None:
-    """Wait until the outputs have ended, or until nothing came for LINGER_S."""
+    """Wait until the outputs reach EOF, or until nothing has arrived for LINGER_S."""
     while copies:
         before = sum(output.moved for output in outputs)
         done, copies = await asyncio.wait(copies, timeout=LINGER_S)

@@ -39,7 +39,7 @@ async def accept_channels(link: SpdyLink, expected: set[int], version: int) -> "
                 await link.send(link.codec.reset(event.stream, REFUSED_STREAM))
                 continue
             streams[channel] = event.stream
-            with suppress(ConnectionError):  # the client may have sent its input and left
+            with suppress(ConnectionError):  # the client may have sent its input and disconnected
                 await link.send(link.codec.reply(event.stream))
             if event.fin:
                 early.append(Data(event.stream, b"", fin=True))

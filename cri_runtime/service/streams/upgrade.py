@@ -53,9 +53,9 @@ class Command:
     def channels(self, version: int) -> set[int]:
         """The channels that a SPDY client opens: error, the requested streams, and (since v3) resize with a
         terminal."""
-        wanted = {STDIN: self.stdin, STDOUT: self.stdout, STDERR: self.stderr and not self.tty}
+        streams = {STDIN: self.stdin, STDOUT: self.stdout, STDERR: self.stderr and not self.tty}
         resize = {RESIZE} if self.tty and version >= 3 else set()
-        return {ERROR, *(channel for channel, asked in wanted.items() if asked), *resize}
+        return {ERROR, *(channel for channel, requested in streams.items() if requested), *resize}
 
 
 @dataclass(frozen=True)
@@ -79,7 +79,7 @@ class Connection:
     idle: asyncio.Timeout
 
     def answer(self, status_code: int, headers: Iterable[tuple[str, str]] = (), body: str = "") -> None:
-        """Answer the request."""
+        """Send the HTTP response."""
         self.writer.write(response(status_code, headers, body))
 
     def touch(self) -> None:
@@ -125,7 +125,7 @@ class Connection:
                 return None
             protocol = channels.PROTOCOLS.get(chosen or "", ChannelProtocol(1))
             opened = WebSocketChannels(self._upgrade_to_websocket(chosen), protocol)
-            with suppress(ConnectionError):  # the client may have sent its input and left
+            with suppress(ConnectionError):  # the client may have sent its input and disconnected
                 await opened.greet()
             return opened
         chosen = self._upgrade_to_spdy(list(SPDY_PROTOCOLS))
@@ -164,5 +164,5 @@ class Connection:
 
     def _refuse_protocols(self, offered: Sequence[str], known: Sequence[str]) -> None:
         accepted = [("X-Accepted-Stream-Protocol-Versions", name) for name in known]
-        text = f"none of the protocols {', '.join(offered)} is spoken here; these are: {', '.join(known)}\n"
+        text = f"none of the protocols {', '.join(offered)} is supported; use one of: {', '.join(known)}\n"
         self.answer(403, accepted, text)
