@@ -114,7 +114,7 @@ def test_a_privileged_container_is_a_full_cluster_that_survives_a_restart(host: 
         )
         assert "You've hit kubia" in host.computer.run(*CURL.split(), "localhost:30080").stdout
         host.ctl("container", "restart", "-t", "120", "inner")
-        assert "down; the state stays" in host.ctl("container", "logs", "inner")
+        assert "down; the state is kept" in host.ctl("container", "logs", "inner")
         assert "You've hit kubia" in host.computer.run(*CURL.split(), "localhost:30080").stdout
 
 

@@ -155,7 +155,7 @@ def test_the_url_of_a_route_has_the_forwarded_port(many: User) -> None:
 
 def test_the_differences_are_told_once(many: User, one: User) -> None:
     assert "runs without root" in many.told and "Limits are best effort" in many.told
-    assert "one user id" in one.told and "one user id" not in many.told
+    assert "one user ID" in one.told and "one user ID" not in many.told
     assert "note:" not in one.sh("ctl up; ctl status")
 
 

@@ -55,7 +55,7 @@ def test_an_ordinary_user_is_ready_and_every_check_is_made(computer: Computer) -
     ("setup", "prefix", "check", "is_ready", "remedy"),
     [
         ("mount --bind /dev/null /etc/subuid", AS_USER, "place-ids", True, "/etc/subuid"),
-        ("", f"{AS_USER} --no-new-privs", "place-ids", True, "one user id"),
+        ("", f"{AS_USER} --no-new-privs", "place-ids", True, "no subordinate user IDs"),
         ("", f"{AS_USER} --bounding-set=-sys_admin,-setuid", "place-ids", False, "setcap"),
         ("", f"{AS_USER} unshare --map-root-user", "place-rights", False, "outside of this user namespace"),
         (PLAIN_CHROOT, "chroot /run/root", "place-rights", False, "mount --rbind"),

@@ -57,7 +57,7 @@ def await_whole(*everyone: Machine) -> None:
 
     for machine in everyone:
         wait_for(lambda machine=machine: answers(machine) == [*sorted(each.name for each in everyone), "exec"], 180)
-        wait_for(lambda machine=machine: "no answer" not in output(machine, "ctl", "status"), 180)
+        wait_for(lambda machine=machine: "no response" not in output(machine, "ctl", "status"), 180)
 
 
 def restart(machine: Machine, host: int) -> None:
@@ -77,7 +77,7 @@ def test_machines_with_two_cards_use_the_one_that_others_reach(machines: list[Ma
     b.ctl(*invitation(a))
     await_whole(a, b)
     for machine in (a, b):
-        assert "has addresses of the cluster" not in output(machine, "ctl", "doctor")
+        assert "overlaps the cluster's addresses" not in output(machine, "ctl", "doctor")
 
 
 def test_a_node_and_its_only_control_plane_get_new_addresses_while_they_run(machines: list[Machine]) -> None:
@@ -93,11 +93,11 @@ def test_a_node_and_its_only_control_plane_get_new_addresses_while_they_run(mach
 def test_they_get_new_addresses_while_they_are_down(machines: list[Machine]) -> None:
     a, b, _, _ = machines
     restart(b, 31)
-    assert f"address is {b.address} now" in b.ctl("up")
+    assert f" to {b.address}\n" in b.ctl("up")
     await_whole(a, b)
     b.ctl("down")
     restart(a, 30)
-    assert "no answer from b" in a.ctl("up")
+    assert "no response from b" in a.ctl("up")
     assert "--control-plane-ip" in b.ctl("up")  # it waits, until the control plane calls
     await_whole(a, b)
     restart(a, 40)
@@ -120,7 +120,7 @@ def test_join_names_the_port_that_a_firewall_filters(machines: list[Machine]) ->
     words = invitation(a, "--control-plane")
     for wall, port, named in ((a, 7443, a), (a, 2380, a), (c, 2380, c)):
         wall.run("nft", f"{FILTER}; add rule inet wall in iif eth0 tcp dport {port} drop")
-        assert f"{named.address}:{port}: let this port through" in c.refused(*words)
+        assert f"{named.address}:{port}: open this port" in c.refused(*words)
         wall.run("nft", "delete table inet wall")
         assert not c.state_dir.exists()
 
@@ -201,6 +201,6 @@ def test_a_replaced_node_leaves_its_name_to_the_replacement(machines: list[Machi
     b.ctl("leave")
     b.ctl(*invitation(a), "--node-name", "late")
     d.revive()
-    assert f"the machine at {b.address} has replaced this one" in d.refused("up")
+    assert f"the host at {b.address} has replaced this one" in d.refused("up")
     assert "nothing of node late stays here" in d.ctl("leave")
     assert f"{b.address}   late   Ready" in a.ctl("status")

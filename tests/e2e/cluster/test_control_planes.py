@@ -51,7 +51,7 @@ def test_machines_become_control_planes(machines: list[Machine]) -> None:
     a, b, c = machines
     words = invitation(a)
     assert "needs --certificate-key" in b.refused(*words[:-2])
-    assert "does not open the cluster's keys" in b.refused(*words[:-1], "0" * 64)
+    assert "does not decrypt the cluster's keys" in b.refused(*words[:-1], "0" * 64)
     plain = a.ctl("token", "create").split()[1:]
     assert "is not for control planes" in b.refused(*plain, *words[-3:])
     assert not b.state_dir.exists()
@@ -116,7 +116,7 @@ def test_a_lost_machine_is_replaced(machines: list[Machine]) -> None:
     assert "run 'ctl delete node a'" in shown
     assert "run 'ctl delete node a'" in b.refused("leave")
     assert "'ctl leave' there" in b.refused("delete", "node", "c")
-    assert "the cluster goes on with b: 'ctl leave' takes" in c.refused("down", "--purge")
+    assert "the cluster is still running on b: 'ctl leave' removes" in c.refused("down", "--purge")
     b.run("kubectl", "--kubeconfig", str(b.state_dir / "kubeconfig"), "delete", "node", "a")  # leaves its member
     assert "run 'ctl delete node a'" in b.run("ctl", "status", check=False).stdout
     assert "the cluster needs both" in b.ctl("delete", "node", "a")
@@ -130,7 +130,7 @@ def test_a_new_cluster_begins_from_the_backup_and_others_join_it(machines: list[
     _, old, new = machines
     backup = backup_of(machines)
     assert "there is a cluster in" in old.refused("backup", "restore", backup)
-    assert "is no address of this machine" in new.refused("backup", "restore", backup, "--node-ip", old.address)
+    assert "is not an address of this host" in new.refused("backup", "restore", backup, "--node-ip", old.address)
     assert "with the node b" in new.ctl("backup", "restore", backup)
     new.ctl("up")
     assert set(new.ctl("get", "nodes", "-o", "name").split()) == {"node/a", "node/b", "node/c"}

@@ -261,10 +261,10 @@ def test_nobody_takes_the_objects_of_another_cluster(grown: OnEngines, etcd: Etc
     other = tmp_path / "b"
     assert "another knarr cluster" in refused(grown, "up", "--port-offset=1", *etcd.flags, state_dir=other)
     alone = etcd.flags[:2]
-    assert "refuses the certificate: give --store-certificate" in refused(grown, "up", *alone, state_dir=other)
+    assert "refuses the certificate: specify --store-certificate" in refused(grown, "up", *alone, state_dir=other)
     ca = tmp_path / "ca.crt"
     shutil.copy(grown.layout.pki / "ca.crt", ca)
-    assert "has no certificate of the --store-ca" in refused(grown, "up", alone[0], f"--store-ca={ca}", state_dir=other)
+    assert "that is signed by --store-ca" in refused(grown, "up", alone[0], f"--store-ca={ca}", state_dir=other)
     assert not other.exists()
     assert "has none of this cluster's objects" in refused(grown, "up", "--store-prefix=/elsewhere")
 
@@ -313,7 +313,7 @@ def test_pods_outlive_containerd_and_the_node_says_that_it_is_gone(
     before = containerd.pods()
     containerd.kill()
     assert re.search(r"^runtime +Unhealthy .*start it", grown.run("status").stdout, re.M)
-    assert "no runtime answers at" in refused(grown, "up")
+    assert "no runtime responds at" in refused(grown, "up")
     containerd.start()
     eventually(lambda: grown.run("status").returncode == 0 or None, "all healthy again")
     assert containerd.pods() == before
@@ -322,7 +322,7 @@ def test_pods_outlive_containerd_and_the_node_says_that_it_is_gone(
 def test_it_goes_on_while_most_members_run(grown: OnEngines, etcd: Etcd, eventually: Callable[..., Any]) -> None:
     etcd.kill("m1")
     eventually(lambda: grown.run("create", "configmap", "two").returncode == 0 or None, "a write without one member")
-    assert f"no answer from {etcd.clients['m1']}" in grown.ctl("status")
+    assert f"no response from {etcd.clients['m1']}" in grown.ctl("status")
     etcd.kill("m2")
     settings = read_settings(grown.layout)
     eventually(lambda: None if asyncio.run(health(grown.layout, settings))[0] else True, "etcd has no leader")
@@ -332,7 +332,7 @@ def test_it_goes_on_while_most_members_run(grown: OnEngines, etcd: Etcd, eventua
 
 
 def test_the_pods_of_others_stay_when_the_cluster_goes(grown: OnEngines, containerd: Containerd) -> None:
-    assert "keeps it: choose another --state-dir" in refused(
+    assert "cannot be changed: choose another --state-dir" in refused(
         grown, "up", f"--runtime-endpoint={containerd.directory}/other.sock"
     )
     assert "from unix://" in grown.ctl("down")

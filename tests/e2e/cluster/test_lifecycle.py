@@ -31,7 +31,7 @@ def test_a_killed_component_restarts_and_the_reason_is_reported(cluster: Any, ev
     eventually(lambda: cluster.run("status").returncode == 0 or None, "all are healthy again")
     assert not set(before.values()) & {cluster.pid(name) for name in COMPONENTS}
     assert cluster.ctl("status").count("was killed by signal 9 (SIGKILL)") == len(COMPONENTS)
-    message = "scheduler was killed by signal 9 (SIGKILL), and was started again"
+    message = "scheduler was killed by signal 9 (SIGKILL), and was restarted"
     eventually(
         lambda: (
             message in cluster.ctl("events", "--for=node/" + cluster.get("nodes")["items"][0]["metadata"]["name"])
@@ -76,7 +76,7 @@ def test_objects_images_containers_and_volumes_are_there_again_after_down_and_up
     cluster.ctl("run", "finished", *job, "print('the result')")
     cluster.ctl("wait", "pod/finished", "--for=jsonpath={.status.phase}=Succeeded", "--timeout=60s")
     settings = read_settings(cluster.layout)
-    assert "the state stays" in cluster.ctl("down")
+    assert "the state is kept" in cluster.ctl("down")
     assert "nothing is running" in cluster.ctl("down")
     assert not Path("/sys/class/net", settings.bridge).exists()
     mounts = Path("/proc/self/mountinfo").read_text()
@@ -148,7 +148,7 @@ def test_a_component_that_cannot_start_is_named_with_its_log_and_nothing_stays(c
     try:
         done = cluster.run("up", f"--port-offset={cluster.port_offset}")
         assert done.returncode == 1
-        assert "store ended with exit code 1" in done.stderr and "logs/store.log" in done.stderr
+        assert "store exited with code 1" in done.stderr and "logs/store.log" in done.stderr
         assert cluster.run("status").stdout.count("Stopped") == 8
     finally:
         wal.unlink()

@@ -83,18 +83,18 @@ def test_a_wrong_invitation_is_refused_and_leaves_nothing(machines: list[Machine
     join, address, _, token, _, ca_hash = invitation
     rest = ("--ca-hash", ca_hash)
     wrong = {
-        (address, "--token", "abc", *rest): "is no token",
-        (address, "--token", "aaaaaa.0123456789abcdef", *rest): "the cluster knows no valid token aaaaaa",
-        (address, "--token", f"{token[:7]}0123456789abcdef", *rest): "the token is wrong after the dot",
+        (address, "--token", "abc", *rest): "is not a valid token",
+        (address, "--token", "aaaaaa.0123456789abcdef", *rest): "the cluster has no valid token aaaaaa",
+        (address, "--token", f"{token[:7]}0123456789abcdef", *rest): "the token after the dot is wrong",
         (address, "--token", token, "--ca-hash", f"sha256:{'0' * 64}"): f"has the hash {ca_hash}, not",
         (f"{a.address}:1", "--token", token, *rest): f"nothing listens on {a.address}:1",
-        (address, "--token", token, *rest, "--node-name", "a"): "the cluster has a node a already",
+        (address, "--token", token, *rest, "--node-name", "a"): "the cluster already has a node a",
     }
     for words, why in wrong.items():
         assert why in b.refused(join, *words)
     assert not b.state_dir.exists()
-    assert "this machine has a cluster" in a.refused(*invitation)
-    assert "has joined no cluster" in a.refused("leave")
+    assert "this host has a cluster" in a.refused(*invitation)
+    assert "has not joined a cluster" in a.refused("leave")
 
 
 def test_a_machine_joins_and_its_pods_are_reached_from_everywhere(
@@ -146,7 +146,7 @@ def test_each_host_serves_a_route_with_https(machines: list[Machine]) -> None:
 
 def test_the_clusters_own_routes_are_no_finding(machines: list[Machine]) -> None:
     for machine in machines:
-        assert "nobody else has the cluster's address ranges" in machine.run("ctl", "doctor", check=False).stdout
+        assert "no other network overlaps" in machine.run("ctl", "doctor", check=False).stdout
 
 
 def test_a_build_begins_with_an_image_of_another_machine(machines: list[Machine]) -> None:
@@ -186,7 +186,7 @@ def test_one_machine_is_upgraded_at_a_time(machines: list[Machine]) -> None:
     newer = ("env", "PYTHONPATH=/elsewhere", "ctl", "upgrade")  # the installed code is not where it was
     with b.start(sys.executable, "-c", HOLD) as other:
         assert other.stdout is not None and other.stdout.readline() == "held\n", other.communicate()
-        assert "not to be upgraded now: b is, for" in a.run(*newer, check=False).stderr
+        assert "cannot be upgraded now: b has been upgrading" in a.run(*newer, check=False).stderr
         (b.state_dir.parent / "go").touch()
     assert "NotFound" in a.refused("get", "lease", "knarr-upgrade", "-n", "kube-system")
 

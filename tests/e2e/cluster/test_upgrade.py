@@ -51,7 +51,7 @@ def test_an_upgrade_under_load_fails_no_request(machines: list[Machine]) -> None
     assert "saved the cluster" in a.ctl("backup", "create")  # by the new version, from the old store
     first = a.start("ctl", "upgrade")
     wait_for(lambda: "knarr-upgrade" in machines[1].ctl("get", "leases", "-n", "kube-system", "-o", "name"), 120)
-    assert "not to be upgraded now: a is" in machines[1].refused("upgrade")
+    assert "cannot be upgraded now: a has been upgrading" in machines[1].refused("upgrade")
     print(a.name, *first.communicate())
     for machine in machines[1:]:
         print(machine.name, machine.ctl("upgrade"))

@@ -47,13 +47,13 @@ def test_a_restored_cluster_keeps_its_networks_and_the_addresses_of_its_nodes(tm
     ("make", "why"),
     [
         (lambda path: None, "there is no file"),
-        (lambda path: path.write_text("hello"), "is no backup, or a damaged one"),
-        (lambda path: archive(path, ABOUT, "other.json"), "is no backup"),
-        (lambda path: archive(path, {"format": "x"}), "is no backup, or a damaged one"),
-        (lambda path: archive(path, {**ABOUT, "format": FORMAT + 1}), "was made by knarr 1.0, which is newer"),
-        (lambda path: archive(path, ABOUT, "../outside"), "is no backup, or a damaged one"),
+        (lambda path: path.write_text("hello"), "is not a backup, or is damaged"),
+        (lambda path: archive(path, ABOUT, "other.json"), "is not a backup"),
+        (lambda path: archive(path, {"format": "x"}), "is not a backup, or is damaged"),
+        (lambda path: archive(path, {**ABOUT, "format": FORMAT + 1}), "was created by knarr 1.0, which is newer"),
+        (lambda path: archive(path, ABOUT, "../outside"), "is not a backup, or is damaged"),
         (lambda path: archive(path, ABOUT, parts=PARTS[1:]), "is a damaged backup, without pki/ca.crt"),
-        (lambda path: os.truncate(archive(path, ABOUT), 900), "is no backup, or a damaged one"),
+        (lambda path: os.truncate(archive(path, ABOUT), 900), "is not a backup, or is damaged"),
         (lambda path: path.mkdir(), "cannot read .*: Is a directory"),
     ],
 )
@@ -75,5 +75,5 @@ def test_settings_of_another_kind_are_reported(kept: Any) -> None:
 
 @pytest.mark.parametrize("address", ["abc", "192.0.2.9", ""])
 def test_an_address_of_another_machine_is_refused(address: str) -> None:
-    with pytest.raises(ValueError, match=r"is no address of this machine|does not appear"):
+    with pytest.raises(ValueError, match=r"is not an address of this host|does not appear"):
         own_address(address)

@@ -286,7 +286,7 @@ def test_env_without_a_cluster_says_what_to_run(ctl: Ctl) -> None:
 def test_a_snapshot_replaces_no_device(ctl: Ctl, tmp_path: Path) -> None:
     os.mkfifo(tmp_path / "null")
     outcome = ctl("store", "snapshot", "save", str(tmp_path / "null"))
-    assert outcome.code == 1 and "null: it is no regular file" in outcome.stderr
+    assert outcome.code == 1 and "null: it is not a regular file" in outcome.stderr
     assert (tmp_path / "null").is_fifo()
 
 

@@ -102,7 +102,7 @@ def test_every_machine_learns_the_api_servers_of_all_members() -> None:
         (reports("a", "b", "c"), ""),
         (reports("a", "b", "c", of="abcd"), ""),
         (reports("a", "c", of="ac"), ""),
-        (reports("a", "b"), "no answer from c: start what is down, or, if a machine is lost for good, run 'ctl delete"),
+        (reports("a", "b"), "from c: start the hosts that are down, or, if one is permanently lost, run 'ctl delete"),
         (reports("a", leader=0), "has no leader, because b and c do not answer"),
         (reports("a", of="a"), "it is the last control plane: 'ctl down --purge' removes"),
         (reports("b", of="bc", leader=2), ""),  # its member is gone already
@@ -114,7 +114,7 @@ def test_a_control_plane_leaves_only_if_the_others_can_go_on(known: list[Report]
 
 
 def test_the_advice_says_which_failures_a_cluster_survives() -> None:
-    assert "let two others join" in survival(1)
+    assert "join two more" in survival(1)
     assert "needs both" in survival(2)
     assert "the loss of any one" in survival(3) and "the loss of any one" in survival(4)
     assert "the loss of any 2" in survival(5)

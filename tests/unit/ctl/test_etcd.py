@@ -61,9 +61,9 @@ def test_a_cluster_does_not_change_its_store_silently(tmp_path: Path) -> None:
     with pytest.raises(LabError, match="'ctl backup restore FILE --store-endpoints"):
         flags.check_choice(layout, URL)
     write_settings(layout, Settings("a", "192.0.2.1", joined="192.0.2.9:7443"))
-    with pytest.raises(LabError, match="this machine is a node of the cluster of"):
+    with pytest.raises(LabError, match="this host is a node of the cluster of"):
         flags.check_choice(layout, URL)
-    with pytest.raises(LabError, match="is for an etcd cluster"):
+    with pytest.raises(LabError, match="is for an external etcd cluster"):
         check(replace(ETCD, store="", store_prefix="/a"))
 
 
@@ -85,7 +85,7 @@ def test_files_and_urls_must_fit(tmp_path: Path) -> None:
     for settings, files, why in (
         (plain, flags.Files(ca=file), "are for URLs with https://"),
         (ETCD, flags.Files(), "needs --store-ca"),
-        (ETCD, flags.Files(ca=file, key=file), "belong together"),
+        (ETCD, flags.Files(ca=file, key=file), "specified together"),
         (ETCD, flags.Files(ca=tmp_path / "none"), "cannot read .*none: No such file"),
     ):
         with pytest.raises(LabError, match=why):
@@ -99,8 +99,8 @@ def test_files_and_urls_must_fit(tmp_path: Path) -> None:
     [
         ("", 0, False, ""),
         ("sha256:own a", 7, True, ""),
-        ("sha256:other b", 7, False, "another knarr cluster, which began on b"),
-        ("", 7, False, "objects of somebody else, below /registry/: choose another --store-prefix"),
+        ("sha256:other b", 7, False, "another knarr cluster, which was created on b"),
+        ("", 7, False, "objects of another application, below /registry/: choose another --store-prefix"),
         ("", 0, True, "has none of this cluster's objects"),
     ],
 )
@@ -129,13 +129,13 @@ def test_a_further_control_plane_uses_the_same_etcd() -> None:
     joined = settings_of(joining, Parcel({}, ["a=https://192.0.2.1:2380"], shared(replace(ETCD, store_prefix="/a"))))
     assert (joined.store, joined.store_prefix, joined.has_members, joined.began_here) == (URL, "/a", False, False)
     assert leaving([], "b", is_apart=True).startswith("it is the last control plane")
-    assert "the loss of any one, as long as etcd answers" in survival_on_etcd(2)
+    assert "the loss of any one, as long as etcd is available" in survival_on_etcd(2)
 
 
 def test_no_control_plane_needs_another() -> None:
     planes = [Machine("192.0.2.1", None, True, Member(0, 5, 1, 1), "a"), Machine("192.0.2.2", None, True, None, "b")]
-    assert [row[7] for row in rows(planes, 0)] == ["etcd", "no answer"]
-    assert [sentence.partition(":")[0] for sentence in advice(planes)] == ["b does not answer"]
+    assert [row[7] for row in rows(planes, 0)] == ["etcd", "no response"]
+    assert [sentence.partition(":")[0] for sentence in advice(planes)] == ["b does not respond"]
     leaderless = [replace(planes[0], member=Member(0, 0, 1, 1))]
     assert [sentence.partition(",")[0] for sentence in advice(leaderless)] == ["etcd has no leader"]
 

@@ -36,9 +36,9 @@ def test_an_unusable_runtime_socket_is_refused(tmp_path: Path) -> None:
     assert foreign.chosen(layout, None) is None
     assert foreign.chosen(layout, SOCKET) == f"unix://{SOCKET}"
     assert foreign.chosen(layout, layout.runtime_endpoint) == ""
-    with pytest.raises(LabError, match="is no socket"):
+    with pytest.raises(LabError, match="is not a socket"):
         foreign.chosen(layout, "containerd.sock")
-    with pytest.raises(LabError, match="no runtime answers at"):
+    with pytest.raises(LabError, match="no runtime responds at"):
         foreign.check(f"unix://{tmp_path}/none.sock")
     with pytest.raises(LabError, match="several nodes need a runtime each"):
         check(replace(ON_CONTAINERD, nodes=2))
@@ -49,7 +49,7 @@ def test_a_node_keeps_its_runtime(tmp_path: Path) -> None:
     write_settings(layout, replace(ON_CONTAINERD, runtime=""))
     assert foreign.chosen(layout, SOCKET)  # only 'ctl image' was used here
     layout.config.touch()
-    with pytest.raises(LabError, match="runs its pods with a runtime of its own, and keeps it"):
+    with pytest.raises(LabError, match="runs its pods with the built-in runtime, which cannot be changed"):
         foreign.chosen(layout, SOCKET)
 
 

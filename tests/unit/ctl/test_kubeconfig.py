@@ -149,11 +149,11 @@ def test_clusters_with_the_same_last_name_keep_apart_in_all_files_that_kubectl_m
     tell(first)
     assert (
         tell(second)
-        == f"kubectl --context=knarr-b-k get pods (its current context stays knarr-k, the cluster in {first})"
+        == f"kubectl --context=knarr-b-k get pods (the current context is still knarr-k, the cluster in {first})"
     )
     (tmp_path / "front").touch()
     monkeypatch.setenv("KUBECONFIG", f"{tmp_path}/front:{home}/.kube/config")
-    assert "--context=knarr-b-k-2 get pods (its current context stays knarr-k," in tell(third)
+    assert "--context=knarr-b-k-2 get pods (the current context is still knarr-k," in tell(third)
     assert "current-context" not in read_config(tmp_path / "front")
 
 

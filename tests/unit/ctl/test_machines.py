@@ -109,7 +109,7 @@ def test_a_paused_machine_goes_on_where_it_was(lab: Lab) -> None:
     end = time.monotonic() + 10
     while Path(f"/proc/{child}/stat").read_text().split()[2] != "T":  # the signal needs a moment on a busy CPU
         assert time.monotonic() < end, "it is not stopped"
-    with pytest.raises(LabError, match="machine c is paused: 'ctl lab resume c' lets it go on"):
+    with pytest.raises(LabError, match="machine c is paused: 'ctl lab resume c' resumes it"):
         lab.machine("c")
     assert lab.resume("c") == "machine c goes on"
     assert counter.stdout.readline()
@@ -158,8 +158,8 @@ def test_a_wrong_use_is_reported_and_changes_nothing(lab: Lab) -> None:
         lambda: lab.cut("a", "a"): "a cannot be cut off from itself: name two machines",
         lambda: lab.start(99): "a lab has 1 to 20 machines, not 99",
         lambda: Lab(lab.directory / "none").kill("a"): "there is no lab: 'ctl lab up' starts one",
-        lambda: Cluster(state_dir=lab.directory).cut("a", "b"): "make it with Cluster\\(machines=3\\)",
-        lambda: Cluster(nodes=2, machines=3): "give 'nodes' or 'machines'",
+        lambda: Cluster(state_dir=lab.directory).cut("a", "b"): "create it with Cluster\\(machines=3\\)",
+        lambda: Cluster(nodes=2, machines=3): "either 'nodes' or 'machines'",
     }.items():
         with pytest.raises(CtlError, match=why):
             act()
@@ -178,7 +178,7 @@ def test_the_command_finds_the_machines_of_an_earlier_one(tmp_path: Path, capsys
         ctl("list")
     (tmp_path / "s-lab").mkdir()
     (tmp_path / "s-lab" / "thesis").touch()
-    with pytest.raises(LabError, match="there is something else in it"):
+    with pytest.raises(LabError, match="contains other files"):
         ctl("up")
     (tmp_path / "s-lab" / "thesis").unlink()
     with pytest.raises(LabError, match="add --machines 5"):
@@ -197,7 +197,7 @@ def test_the_command_finds_the_machines_of_an_earlier_one(tmp_path: Path, capsys
         happened = [line.split()[1] for line in ctl("events").splitlines()[1:]]
         assert happened == ["MachineStarted", "MachineStarted", "LinkCut", "MachineKilled"]
     finally:
-        assert ctl("down") == "removed 2 machines, with all that was on them\n"
+        assert ctl("down") == "removed 2 machines and all their data\n"
     assert list(tmp_path.iterdir()) == []
 
 

@@ -47,7 +47,7 @@ def test_without_a_mirror_nothing_changes(tmp_path: Path) -> None:
 def test_a_file_that_someone_edited_stays_and_what_it_lacks_is_reported(tmp_path: Path) -> None:
     layout = Layout(tmp_path)
     layout.registries.write_text('["lab.test"]\ninsecure = true\n')
-    with pytest.raises(LabError, match=r'add to it\n\["docker.io"\]\nmirrors = \["http://127.0.0.1:5100"\]'):
+    with pytest.raises(LabError, match=r'add this to it\n\["docker.io"\]\nmirrors = \["http://127.0.0.1:5100"\]'):
         mirror.write_registries(layout, MIRRORING)
     assert layout.registries.read_text() == '["lab.test"]\ninsecure = true\n'
     layout.registries.write_text('["docker.io"]\r\nmirrors = ["http://127.0.0.1:5100/"]\r\n', encoding="utf-16")
@@ -55,5 +55,5 @@ def test_a_file_that_someone_edited_stays_and_what_it_lacks_is_reported(tmp_path
     layout.registries.write_text('[docker.io]\nmirrors = ["http://127.0.0.1:5100"]\n')
     mirror.write_registries(layout, MIRRORING)
     layout.registries.write_text("[")
-    with pytest.raises(LabError, match="is no registries file"):
+    with pytest.raises(LabError, match="is not a valid registries file"):
         mirror.write_registries(layout, MIRRORING)

@@ -27,9 +27,9 @@ PLANE = Settings("a", LOST, card="lo", rest=True, members=f"a=https://{LOST}:238
     ("lan", "why"),
     [
         ("192.168.1.240/28", ""),
-        ("192.168.1.0/24", "contains 192.168.1.20, the address of this machine"),
+        ("192.168.1.0/24", "contains 192.168.1.20, the address of this host"),
         ("192.168.1.0/28", "contains 192.168.1.1, the address of a router"),
-        ("192.168.2.240/28", "is on no network of this machine: choose free addresses of 192.168.1.0/24"),
+        ("192.168.2.240/28", "is not on any network of this host: choose free addresses of 192.168.1.0/24"),
     ],
 )
 def test_a_range_for_load_balancers_is_a_free_part_of_a_network(lan: str, why: str) -> None:
@@ -97,14 +97,14 @@ def test_the_supervisor_runs_its_program_until_a_change_is_followed(tmp_path: Pa
     follower, file = Follower(reap), tmp_path / "range"
     expected = {"address": "127.0.0.1", "file": file, "content": "x", "is_due": False, "argv": ["/bin/true"], "env": {}}
     follower.expect(expected)
-    follower.look(0)
+    follower.check(0)
     assert not runs
     file.write_text("y")
     for now, count in ((1, 1), (2, 1), (1 + RETRY_S_MIN, 2), (2 + 2 * RETRY_S_MIN, 2)):
-        follower.look(now)
+        follower.check(now)
         assert len(runs) == count
     follower.expect({**expected, "content": "y"})
-    follower.look(1000)
+    follower.check(1000)
     assert len(runs) == 2
 
 

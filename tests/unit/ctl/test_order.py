@@ -45,7 +45,7 @@ def test_further_nodes_of_this_machine_are_upgraded_with_it() -> None:
 
 def test_versions_far_apart_do_not_work_together() -> None:
     [why] = obstacles("0.4.0", "a", [machine("a", OLD), machine("b", NEW)])
-    assert why.startswith(f"b runs knarr {NEW}, which does not work with 0.4.0")
+    assert why.startswith(f"b runs knarr {NEW}, which is not compatible with 0.4.0")
     foreign = machine("b", is_plane=False, member=None)
     foreign.node.status.nodeInfo.kubeletVersion = "v1.36.2"
     assert [*obstacles("0.4.0", "a", [machine("a", OLD), foreign])] == []

@@ -151,7 +151,7 @@ async def test_converge_undoes_what_it_started_when_one_fails(layout: Layout) ->
         await converge(layout, wanted, lambda line: None)
     [failure] = caught.value.exceptions
     assert isinstance(failure, ComponentFailed)
-    assert "broken ended with exit code 3" in str(failure) and "| no such luck" in str(failure)
+    assert "broken exited with code 3" in str(failure) and "| no such luck" in str(failure)
     assert str(layout.log("broken")) in str(failure)
     assert processes.find(wanted[0], layout) is None
     assert not list(layout.run.glob("*.pid"))
@@ -184,7 +184,7 @@ def test_a_network_that_another_cluster_got_meanwhile_is_reported(layout: Layout
     check_network(runtime("ours"))
     processes.start(runtime("ours"), layout)
     check_network(runtime("ours"))
-    with pytest.raises(NetworkTaken, match="was given to another while it was down, the one in ours:"):
+    with pytest.raises(NetworkTaken, match="was taken by another while it was down, the one in ours:"):
         check_network(runtime("theirs"))
 
 

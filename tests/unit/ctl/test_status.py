@@ -42,15 +42,15 @@ def test_the_nodes_of_one_machine_are_no_news() -> None:
 
 def test_the_api_servers_are_shown_when_nobody_tells_the_nodes() -> None:
     everyone = machines([], {A: Member(1, 0, 4, 120), B: None})
-    assert [row[0] + " " + row[7] for row in rows(everyone, 0)] == [f"{A} no leader", f"{B} no answer"]
+    assert [row[0] + " " + row[7] for row in rows(everyone, 0)] == [f"{A} no leader", f"{B} no response"]
 
 
 @pytest.mark.parametrize(
     ("members", "expected"),
     [
         ({A: Member(1, 1, 4, 9), B: Member(2, 1, 4, 9), C: Member(3, 1, 4, 9)}, []),
-        ({A: Member(1, 1, 4, 9), B: Member(2, 1, 4, 9), C: None}, ["c does not answer: start it"]),
-        ({A: Member(1, 0, 4, 9), B: None, C: None}, ["the store has no leader", "if b and c are lost for good"]),
+        ({A: Member(1, 1, 4, 9), B: Member(2, 1, 4, 9), C: None}, ["c does not respond: start it"]),
+        ({A: Member(1, 0, 4, 9), B: None, C: None}, ["the store has no leader", "if b and c are permanently lost"]),
         ({A: Member(1, 0, 4, 9), B: Member(2, 0, 4, 9), C: None}, ["the store has no leader"]),
         ({A: Member(1, 1, 4, 9), B: Member(2, 1, 4, 9), C: FULL}, ["on c, the store's disk is full"]),
         # Cut off, but it still takes itself for the leader of its term:
@@ -92,7 +92,7 @@ def test_machines_with_different_versions_are_reported() -> None:
     nodes = [node("a", A), node("b", B)]
     nodes[0].metadata.annotations[RELEASE] = "0.1.0+abc"
     [sentence] = advice(machines(nodes, {A: Member(1, 1, 1, 1)}))
-    assert sentence.startswith("the machines run different versions")
+    assert sentence.startswith("the hosts run different versions")
 
 
 def test_nodes_that_could_not_be_read_do_not_count_as_deleted() -> None:
@@ -103,4 +103,4 @@ def test_nodes_that_could_not_be_read_do_not_count_as_deleted() -> None:
 
 def test_nobody_is_advised_to_delete_a_machine_whose_name_is_unknown() -> None:
     sentences = [*advice(machines(None, {A: Member(1, 1, 1, 1), B: Member(2, 1, 1, 1), C: None}))]
-    assert sentences[0] == f"{C} does not answer: start it ('ctl up' there)"
+    assert sentences[0] == f"{C} does not respond: start it ('ctl up' there)"

@@ -43,13 +43,13 @@ def test_the_picture_says_where_pods_are_and_why_some_are_not() -> None:
     behind.endpoints.add(addresses=["10.244.0.3"], conditions={"ready": False})
     lines = draw(Objects([node("a"), node("b", ready=False)], pods, [web], [behind]))
     assert [line.rstrip() for line in lines] == [
-        "2 of 4 pods are ready, on 1 machine. 1 failing. 1 waiting for a machine. Out of reach: 1.",
+        "2 of 4 pods are ready, on 1 node. 1 failing. 1 waiting for a node. Nodes not ready: 1.",
         "",
         "! job: ImagePullBackOff: no ^[[2Jimage",
         "? big: 0/2 nodes are available: 2 Insufficient cpu.",
         "",
         "a  ▕██████      ▏  web ■■",
-        "b  ▕            ▏  does not answer  job !",
+        "b  ▕            ▏  not ready  job !",
         "",
         "■ ready   ? waiting   ! failing",
         "",

@@ -84,7 +84,7 @@ def disk_with(**changes: Any) -> Any:
             kernel.namespaces,
             {"namespaces": {*kernel.NAMESPACES, "user"}, "user_namespaces_max": 0},
             WARNING,
-            "switched off",
+            "disabled",
             "sysctl -w user.max_user_namespaces=15000",
         ),
         (kernel.seccomp, {"has_seccomp": False}, ERROR, "CONFIG_SECCOMP_FILTER", "upgrade"),
@@ -154,7 +154,7 @@ def disk_with(**changes: Any) -> Any:
         (place.rights, REFUSED | {"closed_switches": ["user.max_user_namespaces"]}, ERROR, "off", "namespaces=15000"),
         (place.rights, REFUSED | {"closed_switches": [], "places": [CONTAINER]}, ERROR, "user", "seccomp=unconfined"),
         (disk.upper_layer, disk_with(filesystem="overlay") | {"places": [CONTAINER]}, ERROR, "", "-v knarr:/var/lib"),
-        (network.outside, {"user": 7, "is_held": True, "forwarded": None}, ERROR, "has ended", "ctl up"),
+        (network.outside, {"user": 7, "is_held": True, "forwarded": None}, ERROR, "has exited", "ctl up"),
         (cgroups.session, {"ends_with_session": True}, WARNING, "KillUserProcesses", "ctl up --boot"),
         (limits.inotify, INOTIFY, OK, "10 of 1024", ""),
         (limits.inotify, INOTIFY | {"inotify_instances_max": 128}, NOTE, "128 inotify", "max_user_instances=1024"),
@@ -162,7 +162,7 @@ def disk_with(**changes: Any) -> Any:
         (limits.inotify, INOTIFY | {"inotify_watches_max": 8192}, NOTE, "8192 inotify watches", "max_user_watches"),
         (limits.open_files, FILES | {"open_files_max": 4096}, WARNING, "4096", "ulimit -n 65536"),
         (limits.open_files, FILES | {"open_files_max": 256}, ERROR, "256", "ulimit -n 65536"),
-        (limits.open_files, FILES | {"files_used": 1 << 20}, WARNING, "on this machine", "fs.file-max=2097152"),
+        (limits.open_files, FILES | {"files_used": 1 << 20}, WARNING, "on this host", "fs.file-max=2097152"),
         (limits.pids, {"threads_used": 30_000, "threads_max": 32_768}, WARNING, "30000 of 32768", "pid_max=131072"),
         (limits.connections, {"conntrack_used": 0, "conntrack_max": 0}, OK, "no connections", ""),
         (limits.connections, {"conntrack_used": 99, "conntrack_max": 100}, WARNING, "dropped", "conntrack_max=400"),
@@ -194,7 +194,7 @@ def disk_with(**changes: Any) -> Any:
             "60 minutes",
             "timedatectl",
         ),
-        (clock.synchronised, {"is_clock_synchronised": False}, NOTE, "nothing keeps", "timedatectl set-ntp true"),
+        (clock.synchronised, {"is_clock_synchronised": False}, NOTE, "not synchronized", "timedatectl set-ntp true"),
         (network.ports, {"ports_taken": []}, OK, "free", ""),
         (
             network.ports,
@@ -203,26 +203,32 @@ def disk_with(**changes: Any) -> Any:
             "python3 (pid 7) has port 7443, which the apiserver wants",
             "ctl up --port-offset 300",
         ),
-        (network.ranges, {"settings": SETTINGS, "routes": {IPv4Network("0.0.0.0/0"): "eth0"}}, OK, "nobody else", ""),
+        (
+            network.ranges,
+            {"settings": SETTINGS, "routes": {IPv4Network("0.0.0.0/0"): "eth0"}},
+            OK,
+            "no other network",
+            "",
+        ),
         (
             network.ranges,
             {"settings": SETTINGS, "routes": {IPv4Network("10.244.0.0/14"): "tun0"}},
             NOTE,
-            "10.244.0.0/14, reached by tun0, has addresses of the cluster (10.244.0.0/16)",
+            "10.244.0.0/14 on tun0 overlaps the cluster's addresses (10.244.0.0/16)",
             "ctl up --network 4",
         ),
         (
             network.ranges,
             {"settings": SETTINGS, "routes": {IPv4Network("10.0.0.0/8"): "wg0"}},
             NOTE,
-            "10.0.0.0/8, reached by wg0, has addresses of the cluster (10.244.0.0/16, 10.96.0.0/16, 10.98.0.0/24)",
+            "10.0.0.0/8 on wg0 overlaps the cluster's addresses (10.244.0.0/16, 10.96.0.0/16, 10.98.0.0/24)",
             "",
         ),
         (
             network.ranges,
             {"settings": SETTINGS, "routes": {IPv4Network("10.96.4.0/24"): "tun0"}},
             WARNING,
-            "pods or services that have them are not reached",
+            "pods or services with these addresses are unreachable",
             "ctl up --network 1",
         ),
         (
@@ -232,8 +238,8 @@ def disk_with(**changes: Any) -> Any:
                 "routes": {IPv4Network("10.96.4.0/24"): "x"},
             },
             WARNING,
-            "pods or services that have them are not reached",
-            "give the network of x other addresses",
+            "pods or services with these addresses are unreachable",
+            "change the addresses of the network on x",
         ),
         (network.firewall, {"obstacles": []}, OK, "no packet filter", ""),
         (network.firewall, {"obstacles": [DROPS]}, WARNING, "FORWARD", "nft insert rule x"),
@@ -250,14 +256,14 @@ def disk_with(**changes: Any) -> Any:
             network.proxies,
             {"environment": {"https_proxy": "http://p", "NO_PROXY": f"localhost,{RANGES}"}, "settings": SETTINGS},
             OK,
-            "not asked",
+            "bypass the proxy",
             "",
         ),
         (
             network.proxies,
             {"environment": {"HTTPS_PROXY": "http://me:secret@p", "no_proxy": "corp"}, "settings": SETTINGS},
             WARNING,
-            "https_proxy also holds for the cluster's 10.244.0.0/16",
+            "https_proxy also applies to the cluster's 10.244.0.0/16",
             f"export NO_PROXY='corp,localhost,127.0.0.1,.svc,.cluster.local,{RANGES}'",
         ),
         (neighbours.engines, {"programs": {"dockerd", "containerd"}}, NOTE, "Docker runs", "docker save IMAGE"),
@@ -281,7 +287,7 @@ def disk_with(**changes: Any) -> Any:
             environment.names,
             {"foreign_packages": {"control": "/x/control"}, "shared_packages": {}},
             ERROR,
-            "'control', but Python finds another one of that name, /x/control",
+            "'control' is shadowed by another package of the same name, /x/control",
             "pipx",
         ),
         (
@@ -293,23 +299,23 @@ def disk_with(**changes: Any) -> Any:
         ),
         (cluster.components, {"components": {}}, OK, "no cluster", ""),
         (cluster.components, {"components": {"store": "Stopped", "proxy": "Stopped"}}, OK, "no cluster", ""),
-        (cluster.components, {"components": {"store": "Healthy"}}, OK, "all that run", ""),
-        (cluster.components, {"components": {"cri_runtime": "Healthy", "store": "Stopped"}}, OK, "all that run", ""),
+        (cluster.components, {"components": {"store": "Healthy"}}, OK, "all running", ""),
+        (cluster.components, {"components": {"cri_runtime": "Healthy", "store": "Stopped"}}, OK, "all running", ""),
         (
             cluster.components,
             {"components": {"store": "Healthy", "proxy": "Stopped"}, "logs": Path("/l")},
             ERROR,
-            "the proxy does not run",
+            "the proxy is not running",
             "/l/proxy.log",
         ),
         (
             cluster.components,
             {"components": {"store": "Unhealthy"}, "logs": Path("/l")},
             ERROR,
-            "the store runs and does not serve",
+            "the store is running but unhealthy",
             "ctl up",
         ),
-        (cluster.keys, {"exposed_keys": []}, OK, "no key", ""),
+        (cluster.keys, {"exposed_keys": []}, OK, "not accessible", ""),
         (cluster.keys, {"exposed_keys": [Path("/s/pki/ca.key")]}, WARNING, "/s/pki/ca.key", "ctl up"),
         (cluster.certificates, {"certificates": [SHORT], "now_s": 0}, OK, "30 days", ""),
         (cluster.certificates, {"certificates": [SHORT], "now_s": 35 * 86400}, WARNING, "in 5 days: store", "ctl up"),
@@ -373,7 +379,7 @@ def test_a_fact_that_cannot_be_read_is_reported_and_stops_nothing() -> None:
     ]
     results = examine(checks, facts_with(as_root="sudo /v/bin/ctl doctor"))
     assert [each.finding for each in results] == [
-        Finding(NOTE, "not checked, as that needs root (/secret)", "sudo /v/bin/ctl doctor", is_unseen=True),
+        Finding(NOTE, "not checked: requires root (/secret)", "sudo /v/bin/ctl doctor", is_unseen=True),
         Finding(NOTE, "not checked: there is no such file", is_unseen=True),
         Finding(NOTE, "not checked: the file is not UTF-8", is_unseen=True),
         Finding(ERROR, "all networks are taken: stop one"),
@@ -384,7 +390,7 @@ def test_a_fact_that_cannot_be_read_is_reported_and_stops_nothing() -> None:
     document = json.loads(report.as_json(results))
     assert document["ready"] is False and document["findings"][0]["remedy"] == "sudo /v/bin/ctl doctor"
     assert "\n  root: sudo /v/bin/ctl doctor\n" in report.as_text(results)
-    verdict = "This machine is not ready for a cluster: 1 error, no warnings, 3 checks not made."
+    verdict = "This host is not ready for a cluster: 1 error, no warnings, 3 checks skipped."
     assert report.verdict(results) == verdict
 
 

@@ -25,7 +25,7 @@ def test_a_taken_port_is_an_error_with_a_command_that_can_be_typed(tmp_path: Pat
         done = subprocess.run(command, capture_output=True, text=True, timeout=60)
     document = json.loads(done.stdout)
     assert done.returncode == 1 and done.stderr == "" and document["ready"] is False
-    text = f"(pid {os.getpid()}) has port {port}"  # others may have further ones
+    text = f"(pid {os.getpid()}) is using port {port}"  # others may have further ones
     [finding] = [each for each in document["findings"] if each["level"] == "error" and text in each["text"]]
     assert finding["check"] == "network-ports"
     assert finding["remedy"].startswith(f"ctl --state-dir {tmp_path} up --port-offset ")
@@ -39,5 +39,5 @@ def test_up_warns_of_what_will_not_work(
     monkeypatch.setenv("HTTPS_PROXY", "http://me:secret@proxy.test")
     warn(Layout(tmp_path), Settings("vm", "127.0.0.1"))
     captured = capfd.readouterr()
-    assert "warning: https_proxy also holds for the cluster's 10.244.0.0/16" in captured.err and captured.out == ""
+    assert "warning: https_proxy also applies to the cluster's 10.244.0.0/16" in captured.err and captured.out == ""
     assert "\n  export NO_PROXY=" in captured.err and "secret" not in captured.err

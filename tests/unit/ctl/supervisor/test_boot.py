@@ -58,7 +58,7 @@ def test_lack_of_memory_in_one_component_does_not_stop_the_cluster() -> None:
 def test_a_missing_systemd_is_reported(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(boot, "RUNNING", tmp_path / "none")
     monkeypatch.setattr(boot, "UNITS", tmp_path)
-    with pytest.raises(LabError, match="--boot needs systemd, which does not run here"):
+    with pytest.raises(LabError, match="--boot needs systemd, which is not running here"):
         boot.install(Layout(tmp_path / "x"), ["/bin/python"])
     assert not boot.remove(Layout(tmp_path / "x"))
     assert not list(tmp_path.iterdir())

@@ -49,7 +49,7 @@ def server(folder: Path) -> Iterator[ForkServer]:
     argv = [sys.executable, "-P", "-m", "knarr.forks", "shared", "." * 1000]
     path = os.pathsep.join((str(folder), str(Path(__file__).parents[4])))
     instance = ForkServer(argv, {"PYTHONPATH": path})
-    assert instance.hear()
+    assert instance.read_ready()
     instance.env = {"PYTHONPATH": str(folder)}
     yield instance
     instance.close()
@@ -86,7 +86,7 @@ def test_new_code_or_another_environment_needs_a_new_interpreter(
 
 def test_a_server_that_cannot_import_its_modules_ends(folder: Path) -> None:
     server = ForkServer([sys.executable, "-P", "-m", "knarr.forks", "nosuch", "."], {})
-    assert not server.hear()
+    assert not server.read_ready()
     server.close()
 
 

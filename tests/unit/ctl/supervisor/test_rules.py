@@ -50,7 +50,7 @@ def test_only_time_in_which_it_could_have_answered_counts(
 
 
 @pytest.mark.parametrize(
-    ("chance", "has_answered", "hangs", "hung"),
+    ("chance", "has_responded", "hangs", "hung"),
     [
         (89, True, 0, False),
         (90, True, 0, True),
@@ -61,14 +61,14 @@ def test_only_time_in_which_it_could_have_answered_counts(
         (90 * 32, True, 99, True),
     ],
 )
-def test_a_component_that_could_have_answered_hangs(chance: float, has_answered: bool, hangs: int, hung: bool) -> None:
-    assert is_hung(chance, has_answered, hangs) is hung
+def test_a_component_that_could_have_answered_hangs(chance: float, has_responded: bool, hangs: int, hung: bool) -> None:
+    assert is_hung(chance, has_responded, hangs) is hung
 
 
 def test_an_hour_on_a_machine_with_a_twentieth_of_a_processor_is_no_hang() -> None:
     """Eight components share it. All of them want to run all the time."""
     chance = sum(chance_s(5, 5 * 0.05 / 8, True, 1) for _ in range(3600 // 5))
-    assert not is_hung(chance, has_answered=True, hangs=0)
+    assert not is_hung(chance, has_responded=True, hangs=0)
 
 
 def test_the_supervisors_own_start_tells_how_slow_the_processor_is() -> None:
@@ -76,9 +76,9 @@ def test_the_supervisors_own_start_tells_how_slow_the_processor_is() -> None:
 
 
 def test_the_reason_has_the_last_line_of_a_component_that_ended_by_itself() -> None:
-    assert end_of(3) == "ended with exit code 3"
+    assert end_of(3) == "exited with code 3"
     assert end_of(-signal.SIGSEGV) == "was killed by signal 11 (SIGSEGV)"
     assert end_of(-40) == "was killed by signal 40"
-    assert reason_of("ended with exit code 3", 3, "no disk") == "ended with exit code 3; its last line: no disk"
+    assert reason_of("exited with code 3", 3, "no disk") == "exited with code 3; its last line: no disk"
     assert reason_of("was killed", -signal.SIGKILL, "all is well") == "was killed"
     assert reason_of("ended", None, "no disk") == "ended; its last line: no disk"

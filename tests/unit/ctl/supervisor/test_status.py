@@ -10,9 +10,9 @@ from ctl.local.status import ends, stopped
     [
         ({}, "Stopped", ("0", "")),
         (
-            {"restarts": 2, "reason": "ended with exit code 1", "ended_at": 940.0, "starts_in_s": 15.5},
+            {"restarts": 2, "reason": "exited with code 1", "ended_at": 940.0, "starts_in_s": 15.5},
             "BackOff (15s)",
-            ("2", "60s ago: ended with exit code 1"),
+            ("2", "60s ago: exited with code 1"),
         ),
         (
             {"restarts": 0, "reason": "was killed by signal 9 (SIGKILL)", "ended_at": 1_001.0, "starts_in_s": None},

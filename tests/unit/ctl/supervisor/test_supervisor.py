@@ -95,7 +95,7 @@ def test_a_backup_is_started_when_the_newest_is_half_a_day_old(tmp_path: Path) -
 
     def has_started() -> bool:
         supervisor.backup_at = 0.0
-        supervisor.do_what_is_due(time.monotonic())
+        supervisor.run_timers(time.monotonic())
         return bool([reap() for reap in [*supervisor.handlers.values()]])
 
     assert has_started() and newest.exists() and not has_started()
@@ -107,7 +107,7 @@ def test_the_last_words_of_a_component_are_reported(layout: Layout) -> None:
     script = "import time; time.sleep(0.5); print('no \\x1b[31mdisk'); raise SystemExit(3)"
     start(layout, sleeper("sad", script))
     past = until(lambda: (each := supervision.history(layout)["sad"])["reason"] and each, "it has ended")
-    assert past["reason"] == "ended with exit code 3; its last line: no [31mdisk"
+    assert past["reason"] == "exited with code 3; its last line: no [31mdisk"
 
 
 def test_the_supervisor_restarts_nothing_when_restarts_are_off(layout: Layout) -> None:
@@ -121,7 +121,7 @@ def test_the_supervisor_restarts_nothing_when_restarts_are_off(layout: Layout) -
 
 async def test_the_client_that_starts_a_component_hears_how_it_ends_and_nobody_restarts_it(layout: Layout) -> None:
     running = supervision.launch_patiently(sleeper("bad", "raise SystemExit(7)"), layout)
-    assert await running.ended() == "ended with exit code 7"
+    assert await running.ended() == "exited with code 7"
     assert supervision.history(layout)["bad"]["starts_in_s"] is None
     running.release()
 
@@ -211,7 +211,7 @@ def test_a_component_that_hangs_is_killed_and_started_again(layout: Layout) -> N
         os.kill(first.pid, signal.SIGSTOP)
         successor(layout, web, first)
         reason = supervision.history(layout)["web"]["reason"]
-        assert reason.startswith("did not answer for ") and "and was killed" in reason
+        assert reason.startswith("did not respond for ") and "and was killed" in reason
         program.kill()
 
 
@@ -224,11 +224,11 @@ def test_a_hung_component_that_ends_before_it_is_killed_does_no_harm(
     child = Child(Part(supervision.part_of(sleeper("a"), Layout(tmp_path), {})))
     child.pid, child.pidfd, child.is_kept = ended.pid, os.pidfd_open(ended.pid), True
     loop.children = {"a": child}
-    loop.ask(time.monotonic())
+    loop.send_probes(time.monotonic())
     ended.kill()
     ended.wait()
-    loop.look(time.monotonic())
-    assert "did not answer" in child.kill_reason
+    loop.check_probes(time.monotonic())
+    assert "did not respond" in child.kill_reason
     os.close(child.pidfd)
 
 
@@ -250,9 +250,9 @@ def test_a_component_that_waits_for_the_machine_or_for_another_one_is_left_alone
             child.pid, child.pidfd, child.is_kept = started[name].pid, os.pidfd_open(started[name].pid), True
         until(lambda: children.activity(started["busy"].pid)[0] > 0.3, "it has run a while")
         until(lambda: not children.activity(started["idle"].pid)[1], "it sleeps")
-        loop.ask(time.monotonic())
+        loop.send_probes(time.monotonic())
         time.sleep(0.6)
-        loop.look(time.monotonic())
+        loop.check_probes(time.monotonic())
         assert [name for name, child in loop.children.items() if child.kill_reason] == ["idle"]
     finally:
         for child in loop.children.values():
