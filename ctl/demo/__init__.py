@@ -1,7 +1,7 @@
-"""``ctl demo``: shows the main use of knarr from end to end, and checks each step.
+"""``ctl demo``: demonstrates the main use case of knarr from end to end, and checks each step.
 
-Reading order: steps (the demo itself), stage (runs and shows commands), terminal (simulates a user for exec -it),
-traffic (a client that sends requests all the time), traces (what a cluster leaves on a machine, before and after).
+Reading order: steps.py (the demo itself), stage.py (runs and prints commands), terminal.py (simulates a user for
+exec -it), traffic.py (a client that sends requests continuously), traces.py (finds resources that a cluster leaks).
 """
 
 from ctl.demo.command import demo

@@ -22,70 +22,70 @@ DEMO_STATE_DIR = Path(f"{STATE_DIR}-demo")
 
 @cli.command()
 @cli.option("--port-offset", type=int, metavar="N", help="Add N to every port; default the first N that is free.")
-@cli.option("--strict", is_flag=True, help="Report everything new on the machine at the end as a leak.")
+@cli.option("--strict", is_flag=True, help="Report every new resource on the host as a leak.")
 @cli.option("--keep", is_flag=True, help="Keep the state directory (images, logs) afterwards.")
 def demo(context: Context, port_offset: int | None, strict: bool, keep: bool) -> None:
-    """Tell the whole story, from a Dockerfile to a load-balanced, self-healing service, and check each step.
+    """Run a demo, from a Dockerfile to a load-balanced, self-healing service, and check each step.
 
-    The demo has a cluster of its own, in a state directory of its own (knarr-demo beside the default one, or
-    --state-dir), which it removes at the end. A cluster that is up already is left alone. Exit code 1 names the step
-    that failed.
+    The demo creates its own cluster in a separate state directory (knarr-demo next to the default one, or
+    --state-dir), and removes it at the end. A running cluster is not affected. If a step fails, the demo names it and
+    exits with code 1.
     """
     state_dir = DEMO_STATE_DIR if context.layout.is_default else context.layout.state_dir.absolute()
     stage = Stage(state_dir, free_offset(Layout(state_dir), SHIFTS) if port_offset is None else port_offset, strict)
-    _make_room(stage)
-    cli.echo(f"# The demo's cluster lives in {state_dir} and is removed at the end.")
+    _prepare_state_dir(stage)
+    cli.echo(f"# The demo's cluster is created in {state_dir} and is removed at the end.")
     if stage.port_offset:
-        cli.echo(
-            f"# Another cluster, or somebody else, has the usual ports: the demo's are shifted by {stage.port_offset}."
-        )
+        cli.echo(f"# The default ports are in use: the demo's ports are shifted by {stage.port_offset}.")
     cli.echo(f"$ export KNARR_STATE_DIR={state_dir}")
     with inside(stage.layout, "ctl demo"):  # the steps connect to the addresses of pods
         try:
-            _tell(stage)
+            _run_steps(stage)
         finally:
             _clean_up(stage, keep)
 
 
-def _make_room(stage: Stage) -> None:
+def _prepare_state_dir(stage: Stage) -> None:
     """Remove the cluster and directory of a killed demo. Refuse a directory with any other content."""
     if not stage.state_dir.exists() or not any(stage.state_dir.iterdir()):
         return
     if not (stage.state_dir / "demo").exists():
-        raise CtlError(f"{stage.state_dir} is in use and not a demo's: name an empty directory with --state-dir")
+        raise CtlError(
+            f"{stage.state_dir} is in use and does not belong to a demo: specify an empty directory with --state-dir"
+        )
     cli.echo(f"# An earlier demo was interrupted: removing what it left in {stage.state_dir}.")
     _down(stage)
 
 
-def _tell(stage: Stage) -> None:
+def _run_steps(stage: Stage) -> None:
     before = traces.take(stage.state_dir)
     stage.state_dir.mkdir(mode=0o755, parents=True, exist_ok=True)
     (stage.state_dir / "demo").touch()
     steps = story(before)
-    began = time.monotonic()
+    started = time.monotonic()
     for number, step in enumerate(steps, 1):
-        _act(stage, number, len(steps), step)
-    cli.echo(f"\nAll {len(steps)} steps passed in {time.monotonic() - began:.0f} s.")
+        _run_step(stage, number, len(steps), step)
+    cli.echo(f"\nAll {len(steps)} steps passed in {time.monotonic() - started:.0f} s.")
 
 
-def _act(stage: Stage, number: int, total: int, step: Step) -> None:
+def _run_step(stage: Stage, number: int, total: int, step: Step) -> None:
     cli.echo(f"\n=== Step {number} of {total}: {step.title} ===")
-    began = time.monotonic()
+    started = time.monotonic()
     try:
         step.act(stage)
     except (StepFailed, OSError, subprocess.TimeoutExpired, LookupError, ValueError, CtlError) as err:
         cli.echo(f"\nFAILED: step {number} of {total} ({step.title}): {err}", err=True)
         cli.echo(f"The components' logs are in {stage.layout.logs} until the demo has cleaned up.", err=True)
-        _show_scene(stage)
+        _print_diagnostics(stage)
         raise Failure(1) from err
-    cli.echo(f"# step {number} ok ({time.monotonic() - began:.1f} s)")
+    cli.echo(f"# step {number} ok ({time.monotonic() - started:.1f} s)")
 
 
-def _show_scene(stage: Stage) -> None:
+def _print_diagnostics(stage: Stage) -> None:
     """Print pods, events and the last lines of each log, because they are about to be removed."""
-    for words in (("get", "pods", "-o", "wide"), ("events",)):
-        done = subprocess.run(stage.argv(*words), env=stage.environment, capture_output=True, text=True, check=False)
-        cli.echo("\n".join(["--- ctl " + " ".join(words), *done.stdout.splitlines()[-20:]]), err=True)
+    for args in (("get", "pods", "-o", "wide"), ("events",)):
+        result = subprocess.run(stage.argv(*args), env=stage.environment, capture_output=True, text=True, check=False)
+        cli.echo("\n".join(["--- ctl " + " ".join(args), *result.stdout.splitlines()[-20:]]), err=True)
     for path in sorted(stage.layout.logs.glob("*.log")) if stage.layout.logs.is_dir() else ():
         lines = path.read_text(errors="replace").splitlines()[-8:]
         cli.echo(f"--- {path.name}", err=True)
@@ -103,9 +103,9 @@ def _clean_up(stage: Stage, keep: bool) -> None:
 
 def _down(stage: Stage) -> None:
     """Stop the demo's cluster and remove its directory. Ctrl-C does not interrupt this."""
-    if not stage.layout.settings.exists():  # the demo ended before it started a cluster
+    if not stage.layout.settings.exists():  # the demo exited before it started a cluster
         (stage.state_dir / "demo").unlink(missing_ok=True)
-    done = subprocess.run(
+    result = subprocess.run(
         stage.argv("down", "--purge"),
         env=stage.environment,
         stdin=subprocess.DEVNULL,
@@ -115,5 +115,5 @@ def _down(stage: Stage) -> None:
         start_new_session=True,
         check=False,
     )
-    if done.returncode:
-        print(done.stderr, end="", file=sys.stderr)
+    if result.returncode:
+        print(result.stderr, end="", file=sys.stderr)

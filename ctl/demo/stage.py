@@ -26,15 +26,15 @@ class StepFailed(Exception):
     """A step failed; the message says what was observed."""
 
 
-def expect(holds: object, what: str) -> None:
-    """Raise StepFailed(what) unless ``holds``."""
-    if not holds:
-        raise StepFailed(what)
+def expect(condition: object, message: str) -> None:
+    """Raise StepFailed(message) if ``condition`` is false."""
+    if not condition:
+        raise StepFailed(message)
 
 
 @dataclass
 class Stage:
-    """A run of the demo: its directory, ports, and what its steps have found out."""
+    """A run of the demo: its directory, its ports, and the values that its steps share."""
 
     state_dir: Path
     port_offset: int
@@ -67,9 +67,9 @@ class Stage:
         return [sys.executable, "-P", "-m", "ctl", *words]
 
     def ctl(self, *words: str, shown: bool = True, code: int = 0, lines: int = SHOWN_LINES) -> str:
-        """Run ``ctl words...``; show it and what it prints. Returns its standard output.
+        """Run ``ctl words...``, and print the command and its output. Returns its standard output.
 
-        Raises StepFailed when it ends with another exit code than ``code``.
+        Raises StepFailed if the exit code is not ``code``.
         """
         if shown:
             self.prompt("ctl", *words)
@@ -86,7 +86,7 @@ class Stage:
             self.show(result.stdout + result.stderr, lines)
         expect(
             result.returncode == code,
-            f"'ctl {shlex.join(words)}' ended with exit code {result.returncode}: {result.stderr.strip()}",
+            f"'ctl {shlex.join(words)}' exited with code {result.returncode}: {result.stderr.strip()}",
         )
         return result.stdout
 
@@ -96,25 +96,25 @@ class Stage:
 
     def show(self, text: str, lines: int = SHOWN_LINES) -> None:
         """Print output, only the beginning if it is long."""
-        everything = text.splitlines()
-        for line in everything[:lines]:
+        all_lines = text.splitlines()
+        for line in all_lines[:lines]:
             cli.echo(line)
-        if len(everything) > lines:
-            cli.echo(f"... ({len(everything) - lines} more lines)")
+        if len(all_lines) > lines:
+            cli.echo(f"... ({len(all_lines) - lines} more lines)")
 
     def say(self, text: str) -> None:
         """Print a comment between commands."""
         cli.echo(f"# {text}")
 
-    def until(self, what: str, look: Callable[[], T | None], deadline_s: float = 60.0) -> T:
-        """Call ``look`` until it returns something other than None. Raises StepFailed after the deadline.
+    def until(self, what: str, check: Callable[[], T | None], deadline_s: float = 60.0) -> T:
+        """Call ``check`` until it returns something other than None. Raises StepFailed after the deadline.
 
         The demo polls because it uses only the command line, which has no notifications.
         """
-        ends = time.monotonic() + deadline_s
+        deadline = time.monotonic() + deadline_s
         while True:
-            if (seen := look()) is not None:
-                return seen
-            if time.monotonic() > ends:
-                raise StepFailed(f"{what}: not within {deadline_s:.0f} s")
+            if (result := check()) is not None:
+                return result
+            if time.monotonic() > deadline:
+                raise StepFailed(f"timed out after {deadline_s:.0f} s waiting until {what}")
             time.sleep(0.2)

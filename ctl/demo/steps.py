@@ -1,4 +1,4 @@
-"""The steps of the demo, a function each. A step shows what a user would type, and checks the result."""
+"""The steps of the demo, one function each. A step shows what a user would type, and checks the result."""
 
 import json
 import os
@@ -49,7 +49,7 @@ def up(stage: Stage) -> None:
     """3: start the cluster: eight processes that use mutual TLS."""
     stage.ctl("up", *([f"--port-offset={stage.port_offset}"] if stage.port_offset else []))
     stage.ctl("status")
-    expect("already up" in stage.ctl("up"), "a second 'ctl up' did not say that the cluster is already up")
+    expect("already up" in stage.ctl("up"), "a second 'ctl up' did not report that the cluster is already up")
     nodes = _objects(stage, "nodes")
     expect(len(nodes) == 1 and _condition(nodes[0], "Ready"), "the node is not Ready")
 
@@ -72,15 +72,15 @@ def run(stage: Stage) -> None:
     addresses = {pod["status"]["podIP"] for pod in pods}
     expect(len(addresses) == 3, f"three pods should have three addresses, they have {sorted(addresses)}")
     for pod in pods:
-        answer = stage.until(f"{_name(pod)} answers", partial(_answer, pod), 20)
-        expect(answer == f"You've hit {_name(pod)}", f"{_name(pod)} answers {answer!r}")
+        response = stage.until(f"{_name(pod)} responds", partial(_answer, pod), 20)
+        expect(response == f"You've hit {_name(pod)}", f"{_name(pod)} responded with {response!r}")
     events = stage.ctl("events", "--for", f"pod/{_name(pods[0])}")
-    expect("Pulled" in events, "no event says that the kubelet pulled the image")
+    expect("Pulled" in events, "no event shows that the kubelet pulled the image")
     stage.learn_marks()
 
 
 def _answer(pod: dict[str, Any]) -> str | None:
-    """A pod's response; None if its program does not listen yet. Its container runs before."""
+    """A pod's response; None if its container is running but not listening yet."""
     try:
         return hit(pod["status"]["podIP"], PORT)
     except ConnectionRefusedError:
@@ -88,45 +88,45 @@ def _answer(pod: dict[str, Any]) -> str | None:
 
 
 def expose(stage: Stage) -> None:
-    """6: expose the pods at one address, and see different pods answer."""
+    """6: expose the pods at one address, and check that different pods respond."""
     stage.ctl("expose", "rc", "kubia", "--type=LoadBalancer", "--name=kubia-http")
     stage.ctl("wait", "svc/kubia-http", "--for=jsonpath={.status.loadBalancer.ingress[0].ip}", "--timeout=30s")
     stage.ctl("get", "services")
     host = stage.ctl("get", "svc", "kubia-http", "-o", "jsonpath={.status.loadBalancer.ingress[0].ip}", shown=False)
     stage.notes["host"] = host
-    seen = stage.until("the service answers from two pods", lambda: _two_pods(host), 20)
-    for body in seen:
+    bodies = stage.until("the service responds from two pods", lambda: _responses_from_two_pods(host), 20)
+    for body in bodies:
         stage.prompt("curl", f"http://{host}:{PORT}")
         stage.show(body)
     cluster_ip = stage.ctl("get", "svc", "kubia-http", "-o", "jsonpath={.spec.clusterIP}", shown=False)
-    expect(hit(cluster_ip, PORT).startswith("You've hit"), f"the cluster IP {cluster_ip} does not answer")
+    expect(hit(cluster_ip, PORT).startswith("You've hit"), f"the cluster IP {cluster_ip} does not respond")
     node_port = stage.ctl("get", "svc", "kubia-http", "-o", "jsonpath={.spec.ports[0].nodePort}", shown=False)
-    expect(hit("127.0.0.1", int(node_port)).startswith("You've hit"), f"the node port {node_port} does not answer")
-    stage.say(f"so do the cluster IP {cluster_ip}:{PORT} and the node port 127.0.0.1:{node_port}")
+    expect(hit("127.0.0.1", int(node_port)).startswith("You've hit"), f"the node port {node_port} does not respond")
+    stage.say(f"the cluster IP {cluster_ip}:{PORT} and the node port 127.0.0.1:{node_port} also respond")
 
 
-def _two_pods(host: str) -> list[str] | None:
+def _responses_from_two_pods(host: str) -> list[str] | None:
     try:
-        seen = [hit(host, PORT) for _ in range(8)]
+        bodies = [hit(host, PORT) for _ in range(8)]
     except OSError:
         return None
-    return seen if len(set(seen)) >= 2 else None
+    return bodies if len(set(bodies)) >= 2 else None
 
 
 def heal(stage: Stage) -> None:
     """7: kill a process and delete a pod; both are replaced."""
     first, second, _ = sorted(_objects(stage, "pods", "-l", "run=kubia"), key=_name)
     pid = _pid_of(stage, first)
-    stage.say(f"the process of pod {_name(first)} is {pid} on this machine")
+    stage.say(f"pod {_name(first)} has PID {pid} on this host")
     stage.prompt("kill", "-9", str(pid))
     os.kill(pid, signal.SIGKILL)
     stage.ctl("delete", "pod", _name(second))
-    stage.until("three pods run again", lambda: _healed(stage, _name(first), _name(second)), 90)
+    stage.until("three pods run again", lambda: _is_healed(stage, _name(first), _name(second)), 90)
     stage.learn_marks()
     stage.ctl("get", "pods")
 
 
-def _healed(stage: Stage, killed: str, deleted: str) -> bool | None:
+def _is_healed(stage: Stage, killed: str, deleted: str) -> bool | None:
     pods = _objects(stage, "pods", "-l", "run=kubia")
     restarts = {_name(pod): _restarts(pod) for pod in pods if _condition(pod, "Ready")}
     return (len(restarts) == 3 and len(pods) == 3 and restarts.get(killed, 0) >= 1 and deleted not in restarts) or None
@@ -141,8 +141,8 @@ def scale_and_look(stage: Stage) -> None:
     stage.ctl("scale", "rc", "kubia", "--replicas=2")
     stage.until("two pods are left", lambda: len(_objects(stage, "pods", "-l", "run=kubia")) == 2 or None, 90)
     stage.ctl("get", "nodes,rc,services,pods")
-    for what in ("nodes", "rc/kubia", "service/kubia-http"):
-        stage.ctl("describe", what)
+    for resource in ("nodes", "rc/kubia", "service/kubia-http"):
+        stage.ctl("describe", resource)
     first_pod = sorted(_objects(stage, "pods", "-l", "run=kubia"), key=_name)[0]
     pod = _name(first_pod)
     stage.ctl("describe", "pod", pod, lines=60)
@@ -158,42 +158,42 @@ def _terminal(stage: Stage, pod: str) -> None:
     # This prompt is the same in all versions of Python.
     words = ("exec", "-it", pod, "--", "python3", "-c", "import code; code.interact('')")
     stage.prompt("ctl", *words)
-    with Person(stage.argv(*words), stage.environment, width=90) as person:
-        person.read_until(">>> ")
-        person.type("from os import *; uname().nodename, ttyname(0), get_terminal_size().columns\n")
-        seen = person.read_until(r"\('([^']+)', '([^']+)', (\d+)\)")
-        expect(seen[1] == pod and seen[3] == "90", f"expected to be in {pod} with 90 columns, saw {seen[0]}")
-        person.read_until(">>> ")
-        person.resize(132, 40)
+    with Person(stage.argv(*words), stage.environment, width=90) as terminal:
+        terminal.read_until(">>> ")
+        terminal.type("from os import *; uname().nodename, ttyname(0), get_terminal_size().columns\n")
+        match = terminal.read_until(r"\('([^']+)', '([^']+)', (\d+)\)")
+        expect(match[1] == pod and match[3] == "90", f"expected to be in {pod} with 90 columns, saw {match[0]}")
+        terminal.read_until(">>> ")
+        terminal.resize(132, 40)
         time.sleep(0.5)  # the size passes through three processes, and nothing reports its arrival
-        person.type("get_terminal_size().columns\n")
-        expect(person.read_until(r"\n(\d+)\n")[1] == "132", "the terminal did not follow the window's new size")
-        person.read_until(">>> ")
-        person.type("raise SystemExit(7)\n")
-        code = person.exit_code()
-    stage.show(person.transcript)
-    expect(code == 7, f"'ctl exec' should end with the command's exit code 7, ended with {code}")
+        terminal.type("get_terminal_size().columns\n")
+        expect(terminal.read_until(r"\n(\d+)\n")[1] == "132", "the terminal did not follow the window's new size")
+        terminal.read_until(">>> ")
+        terminal.type("raise SystemExit(7)\n")
+        code = terminal.exit_code()
+    stage.show(terminal.transcript)
+    expect(code == 7, f"'ctl exec' should exit with the command's exit code 7, but exited with {code}")
 
 
 def survive(stage: Stage) -> None:
     """9: kill -9 the runtime and the API server while a client uses the service without errors."""
     with Traffic(stage.notes["host"], PORT) as traffic:
-        expect(traffic.settle(20), "the service does not answer 20 requests in 10 s")
+        expect(traffic.settle(20), "the service did not serve 20 requests in 10 s")
         for name in ("cri_runtime", "apiserver"):
             victim = processes.recorded(stage.layout.pid_file(name))
             if victim is None:
-                raise StepFailed(f"{name} does not run")
+                raise StepFailed(f"{name} is not running")
             stage.say(f"{name} is process {victim.pid}")
             stage.prompt("kill", "-9", str(victim.pid))
             os.kill(victim.pid, signal.SIGKILL)
-        expect(traffic.settle(50), "the service stopped answering")
-        stage.until("the supervisor has started both again", lambda: _all_healthy(stage) or None)
+        expect(traffic.settle(50), "the service stopped responding")
+        stage.until("the supervisor has restarted both", lambda: _all_healthy(stage) or None)
         stage.ctl("status")
         stage.ctl("scale", "rc", "kubia", "--replicas=3")
         stage.ctl("wait", "rc/kubia", "--for=jsonpath={.status.readyReplicas}=3", "--timeout=90s")
-        expect(traffic.settle(20), "the service stopped answering")
+        expect(traffic.settle(20), "the service stopped responding")
     stage.ctl("get", "pods")
-    stage.say(f"meanwhile: {sum(traffic.answers.values())} requests answered, {len(traffic.failures)} failed")
+    stage.say(f"meanwhile: {sum(traffic.answers.values())} requests succeeded, {len(traffic.failures)} failed")
     for body, count in sorted(traffic.answers.items()):
         stage.say(f"  {count:5} x {body}")
     expect(not traffic.failures, f"requests failed: {'; '.join(traffic.failures[:3])}")
@@ -210,29 +210,29 @@ def leave_no_trace(before: traces.Traces) -> Callable[[Stage], None]:
         after = traces.take(stage.state_dir)
         first, last = before.counts(), after.counts()
         stage.show(f"{'':20}{'before':>8}{'during':>8}{'after':>8}")
-        for sort in traces.SORTS:
-            stage.show(f"{sort:20}{first[sort]:8}{during[sort]:8}{last[sort]:8}")
-        ours, others = traces.left_behind(before, after, stage.marks, stage.strict)
+        for kind in traces.SORTS:
+            stage.show(f"{kind:20}{first[kind]:8}{during[kind]:8}{last[kind]:8}")
+        leaked, others = traces.left_behind(before, after, stage.marks, stage.strict)
         for line in traces.summary(others, 3):
-            stage.say(f"new meanwhile, not this cluster's: {line}")
-        expect(not ours, "left behind: " + "; ".join(traces.summary(ours, 20)))
+            stage.say(f"new, but not created by this cluster: {line}")
+        expect(not leaked, "left behind: " + "; ".join(traces.summary(leaked, 20)))
         stage.say(f"nothing is left outside {stage.state_dir}")
 
     return act
 
 
 def story(before: traces.Traces) -> Sequence[Step]:
-    """The ten steps. ``before``: the state of the machine before the demo."""
+    """The ten steps. ``before``: the state of the host before the demo."""
     return (
-        Step("a base image from this host's own Python", base_image),
+        Step("create a base image from this host's Python", base_image),
         Step("build an image from a Dockerfile", build),
         Step("bring the cluster up", up),
         Step("push the image to the cluster's registry", push),
-        Step("run it three times", run),
+        Step("run three replicas", run),
         Step("put a load balancer in front", expose),
         Step("kill a process, delete a pod: it heals", heal),
-        Step("scale up and down, look from every side", scale_and_look),
-        Step("kill -9 the runtime and the apiserver: the service goes on", survive),
+        Step("scale up and down, and inspect the objects", scale_and_look),
+        Step("kill -9 the runtime and the apiserver: the service stays available", survive),
         Step("take everything down: nothing is left", leave_no_trace(before)),
     )
 
@@ -245,7 +245,7 @@ def _all_healthy(stage: Stage) -> bool:
     return True
 
 
-# --- looking -------------------------------------------------------------------------------------------------------
+# --- queries -------------------------------------------------------------------------------------------------------
 
 
 def _image(stage: Stage) -> str:
@@ -262,15 +262,15 @@ def _name(obj: dict[str, Any]) -> str:
 
 def _condition(obj: dict[str, Any], name: str) -> bool:
     conditions = obj.get("status", {}).get("conditions", ())
-    return any(each["type"] == name and each["status"] == "True" for each in conditions)
+    return any(condition["type"] == name and condition["status"] == "True" for condition in conditions)
 
 
 def _restarts(pod: dict[str, Any]) -> int:
-    return sum(each["restartCount"] for each in pod["status"].get("containerStatuses", ()))
+    return sum(status["restartCount"] for status in pod["status"].get("containerStatuses", ()))
 
 
 def _pid_of(stage: Stage, pod: dict[str, Any]) -> int:
-    """The host's pid of a pod's process, from the node runtime."""
+    """The host PID of a pod's process, as reported by the container runtime."""
     container = pod["status"]["containerStatuses"][0]["containerID"].rpartition("//")[2]
     match = re.search(r'"pid":\s*(\d+)', stage.ctl("cri", "inspect", container, shown=False))
     if match is None:

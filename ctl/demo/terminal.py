@@ -20,7 +20,7 @@ PATIENCE_S = 20.0
 
 
 class Person:
-    """Use it with ``with``: the program starts at the beginning and is killed at the end if it still runs."""
+    """A context manager that starts the program on entry, and kills it on exit if it is still running."""
 
     def __init__(self, argv: Sequence[str], env: Mapping[str, str], width: int = 80, height: int = 24) -> None:
         self._screen, self._slave = pty.openpty()
@@ -59,10 +59,10 @@ class Person:
         os.write(self._screen, text.encode())
 
     def read_until(self, pattern: str) -> re.Match[str]:
-        """Wait for ``pattern`` to appear after what was read before. Raises StepFailed when it does not in time."""
-        ends = time.monotonic() + PATIENCE_S
+        """Wait for ``pattern`` to appear in the unread output. Raises StepFailed on timeout."""
+        deadline = time.monotonic() + PATIENCE_S
         while (match := re.search(pattern, self.transcript[self._read :])) is None:
-            ready, _, _ = select.select([self._screen], [], [], max(0.0, ends - time.monotonic()))
+            ready, _, _ = select.select([self._screen], [], [], max(0.0, deadline - time.monotonic()))
             if not ready:
                 raise StepFailed(f"the terminal did not show {pattern!r}; it shows: {self.transcript[-500:]!r}")
             self.transcript += self._read_screen().replace("\r", "")
@@ -76,11 +76,11 @@ class Person:
             raise StepFailed(f"the terminal was closed; it showed: {self.transcript[-500:]!r}") from err
 
     def exit_code(self) -> int:
-        """Wait for the program to end; the transcript is then complete."""
+        """Wait for the program to exit; the transcript is then complete."""
         try:
             code = self._program.wait(PATIENCE_S)
         except subprocess.TimeoutExpired:
-            raise StepFailed(f"the program did not end; the terminal shows: {self.transcript[-500:]!r}") from None
+            raise StepFailed(f"the program did not exit; the terminal shows: {self.transcript[-500:]!r}") from None
         while select.select([self._screen], [], [], 0)[0]:
             self.transcript += self._read_screen().replace("\r", "")
         return code

@@ -1,11 +1,10 @@
-"""Finds what a cluster leaves on a machine: lists all processes, mounts, files and so on, to compare them before and
-after.
+"""Finds resources that a cluster leaks, by comparing the host's processes, mounts, files and so on before and after.
 
-Other programs change a machine, too, and other clusters have similar names. So a new item counts as left behind only if
-it has one of the cluster's marks (``Marks``). A process, mount, cgroup or file is known by the cluster's directories,
-its cgroup or the ids of its sandboxes and pods; a link, route or table by its bridge and networks. A network namespace
-has no mark (the kernel reuses its number), but the process or mount that keeps it alive has one. In strict mode every
-new item counts.
+Other programs also change the host, and other clusters use similar names. So a new resource counts as leaked only if
+it matches one of the cluster's markers (``Markers``). A process, mount, cgroup or file is identified by the cluster's
+directories, its cgroup or the IDs of its sandboxes and pods; a link, route or table by its bridge and networks. A
+network namespace has no marker (the kernel reuses its number), but the process or mount that keeps it alive has one.
+In strict mode every new resource counts.
 """
 
 import os
@@ -27,7 +26,7 @@ from protos.cri import runtime_pb2 as cri
 from protos.cri import runtime_pb2_grpc
 
 Thing = tuple[str, str]
-"""Sort and name."""
+"""Kind and name."""
 
 SORTS = ("process", "mount", "network namespace", "link", "route", "nftables table", "cgroup", "file")
 FILE_ROOTS = ("/run", "/tmp", "/var/lib", "/var/run", "/var/log", "/var/tmp", "/var/cache", "/etc", "/dev", "/opt")
@@ -45,13 +44,13 @@ class Traces:
     things: frozenset[Thing]
 
     def counts(self) -> dict[str, int]:
-        """How many of each sort."""
-        return {sort: sum(thing[0] == sort for thing in self.things) for sort in SORTS}
+        """The number of resources of each kind."""
+        return {kind: sum(resource[0] == kind for resource in self.things) for kind in SORTS}
 
 
 @dataclass
 class Marks:
-    """Texts that identify items of the cluster. More are added as pods come and go."""
+    """Strings that identify the cluster's resources. More are added as pods are created."""
 
     texts: set[str] = field(default_factory=set)
     """The cluster's cgroup, and the ids of sandboxes and pods."""
@@ -60,33 +59,35 @@ class Marks:
     """The names of links and tables, and the destinations of routes."""
 
     def of(self, layout: Layout, settings: Settings) -> None:
-        """Add the marks that are known from the start: directories and networks."""
+        """Add the markers that are known from the start: directories and networks."""
         self.directories |= {str(layout.state_dir), str(layout.run)}
         self.texts.add(layout.cgroup_root)
         self.networks |= {settings.bridge, f"knarr_{settings.bridge}"}
         self.networks |= {settings.pod_cidr, settings.service_cidr, settings.load_balancer_cidr}
 
     def learn(self, endpoint: str) -> None:
-        """Add the ids of the runtime's present sandboxes and of their pods."""
+        """Add the IDs of the runtime's current sandboxes and of their pods."""
         with grpc.insecure_channel(endpoint, [("grpc.default_authority", "localhost")]) as channel:
             stub = runtime_pb2_grpc.RuntimeServiceStub(channel)
             sandboxes = stub.ListPodSandbox(cri.ListPodSandboxRequest(), timeout=10).items
         for sandbox in sandboxes:
             self.texts |= {sandbox.id[:ID_SHOWN], sandbox.metadata.uid}
 
-    def are_on(self, thing: Thing) -> bool:
-        """Whether an item belongs to the cluster."""
-        sort, name = thing
-        if sort in ("link", "route", "nftables table") and self.networks & {*name.split()}:
+    def are_on(self, resource: Thing) -> bool:
+        """Whether a resource belongs to the cluster."""
+        kind, name = resource
+        if kind in ("link", "route", "nftables table") and self.networks & {*name.split()}:
             return True
-        is_below = any(re.search(rf"(?<![\w.-]){re.escape(each)}(?![\w.-])", name) for each in self.directories)
+        is_below = any(
+            re.search(rf"(?<![\w.-]){re.escape(directory)}(?![\w.-])", name) for directory in self.directories
+        )
         return is_below or any(text in name for text in self.texts)
 
 
 def take(state_dir: Path) -> Traces:
     """List everything, except the content of ``state_dir``, which is meant to stay."""
-    things: set[Thing] = set()
-    for sort, names in (
+    resources: set[Thing] = set()
+    for kind, names in (
         ("process", _processes()),
         ("mount", _mounts()),
         ("network namespace", _network_namespaces()),
@@ -96,15 +97,15 @@ def take(state_dir: Path) -> Traces:
         ("cgroup", _cgroups()),
         ("file", _files(state_dir)),
     ):
-        things.update((sort, name) for name in names)
-    return Traces(frozenset(things))
+        resources.update((kind, name) for name in names)
+    return Traces(frozenset(resources))
 
 
 def left_behind(before: Traces, after: Traces, marks: Marks, strict: bool) -> tuple[list[Thing], list[Thing]]:
-    """The new items in two lists: those left behind by the cluster, and those of other programs."""
+    """The new resources in two lists: those leaked by the cluster, and those of other programs."""
     new = sorted(after.things - before.things)
-    ours = [thing for thing in new if strict or marks.are_on(thing)]
-    return ours, [thing for thing in new if thing not in ours]
+    leaked = [resource for resource in new if strict or marks.are_on(resource)]
+    return leaked, [resource for resource in new if resource not in leaked]
 
 
 def _read(path: str) -> str:
@@ -165,10 +166,10 @@ def _routes() -> set[str]:
 
 def _nftables() -> set[str]:
     try:
-        listed = subprocess.run(["nft", "list", "tables"], capture_output=True, text=True, check=False).stdout
+        output = subprocess.run(["nft", "list", "tables"], capture_output=True, text=True, check=False).stdout
     except FileNotFoundError:
         return set()
-    return set(listed.split("\n")) - {""}
+    return set(output.split("\n")) - {""}
 
 
 def _cgroups() -> Iterator[str]:
@@ -188,8 +189,8 @@ def _files(state_dir: Path) -> Iterator[str]:
                             pending.append(entry.path)
 
 
-def summary(things: Iterable[Thing], most: int) -> list[str]:
-    """A line for each of the first ``most`` items, and the number of the others."""
-    everything = list(things)
-    lines = [f"{sort} {name[:120]}" for sort, name in everything[:most]]
-    return lines + ([f"and {len(everything) - most} more"] if len(everything) > most else [])
+def summary(resources: Iterable[Thing], limit: int) -> list[str]:
+    """A line for each of the first ``limit`` resources, and the number of the others."""
+    items = list(resources)
+    lines = [f"{kind} {name[:120]}" for kind, name in items[:limit]]
+    return lines + ([f"and {len(items) - limit} more"] if len(items) > limit else [])

@@ -16,10 +16,10 @@ def hit(host: str, port: int) -> str:
     connection = http.client.HTTPConnection(host, port, timeout=TIMEOUT_S)
     try:
         connection.request("GET", "/")
-        answer = connection.getresponse()
-        body = answer.read().decode().strip()
-        if answer.status != 200:
-            raise http.client.HTTPException(f"status {answer.status}")
+        response = connection.getresponse()
+        body = response.read().decode().strip()
+        if response.status != 200:
+            raise http.client.HTTPException(f"status {response.status}")
         return body
     finally:
         connection.close()
@@ -32,8 +32,8 @@ class Traffic:
         self._host, self._port = host, port
         self.answers: Counter[str] = Counter()
         self.failures: list[str] = []
-        self._over = threading.Event()
-        self._thread = threading.Thread(target=self._ask, daemon=True)
+        self._stopped = threading.Event()
+        self._thread = threading.Thread(target=self._send_requests, daemon=True)
 
     def __enter__(self) -> Self:
         self._thread.start()
@@ -42,24 +42,24 @@ class Traffic:
     def __exit__(
         self, kind: type[BaseException] | None, err: BaseException | None, trace: TracebackType | None
     ) -> None:
-        self._over.set()
+        self._stopped.set()
         self._thread.join()
 
-    def _ask(self) -> None:
-        while not self._over.is_set():
-            began = time.strftime("%H:%M:%S")
+    def _send_requests(self) -> None:
+        while not self._stopped.is_set():
+            started = time.strftime("%H:%M:%S")
             try:
                 self.answers[hit(self._host, self._port)] += 1
             except (OSError, http.client.HTTPException) as err:
-                self.failures.append(f"{began} {type(err).__name__}: {err}")
-            self._over.wait(PAUSE_S)
+                self.failures.append(f"{started} {type(err).__name__}: {err}")
+            self._stopped.wait(PAUSE_S)
 
     def settle(self, requests: int, deadline_s: float = 10.0) -> bool:
-        """Wait until that many more requests have ended. Returns False if this takes too long."""
-        aim, ends = self.total + requests, time.monotonic() + deadline_s
-        while self.total < aim and time.monotonic() < ends:
+        """Wait until ``requests`` more requests have completed. Returns False on timeout."""
+        target, deadline = self.total + requests, time.monotonic() + deadline_s
+        while self.total < target and time.monotonic() < deadline:
             time.sleep(PAUSE_S)
-        return self.total >= aim
+        return self.total >= target
 
     @property
     def total(self) -> int:

@@ -48,4 +48,4 @@ CHECKS = (
 )
 
 QUICK = tuple(check for check in CHECKS if check.is_quick)
-"""The checks that ``ctl up`` runs, too. It checks ports and Python packages itself."""
+"""The checks that ``ctl up`` also runs. It checks ports and Python packages itself."""

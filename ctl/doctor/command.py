@@ -14,10 +14,10 @@ if TYPE_CHECKING:
 @cli.command()
 @cli.option("-o", "--output", "output_format", type=cli.choice("text", "json"), default="text", help="Output format.")
 def doctor(context: Context, output_format: str) -> None:
-    """Check whether this machine can run a cluster, and say what to do where it cannot.
+    """Check whether this host can run a cluster, and suggest fixes for any problems.
 
-    Nothing is changed. Exit code 1 when something prevents a cluster. A user other than root gets the
-    checks for a cluster without root.
+    Changes nothing. Exits with code 1 if a problem prevents a cluster from running. For a user other than root,
+    checks the requirements of a rootless cluster.
     """
     from ctl.doctor import report
     from ctl.doctor.checks import CHECKS

@@ -15,7 +15,7 @@ NO_UPPER = {
 documentation of overlayfs."""
 EVICTION_BYTES, EVICTION_SHARE = 1 << 30, 0.10
 INODES_SHARE = 0.05
-"""The kubelet evicts pods when less than this is free. For bytes, both limits must be undercut."""
+"""The kubelet evicts pods when less than this is free. Free bytes must be below both thresholds."""
 LITTLE_BYTES = 5 << 30
 
 
@@ -24,9 +24,9 @@ def space(facts: Facts) -> Iterator[Finding]:
     disk = facts.disk
     free = f"{disk.free_bytes / (1 << 30):.1f} GiB are free in {disk.path}"
     if disk.free_bytes < min(EVICTION_BYTES, disk.total_bytes * EVICTION_SHARE):
-        yield error(f"{free}: pods are evicted", _other_place("free some"))
+        yield error(f"{free}: pods are evicted", _other_disk_remedy("free up space"))
     elif disk.free_bytes < LITTLE_BYTES:
-        yield note(f"{free}, which a few images fill", f"{facts.ctl} image prune -a")
+        yield note(f"{free}, enough for only a few images", f"{facts.ctl} image prune -a")
     else:
         yield ok(free)
 
@@ -35,8 +35,8 @@ def inodes(facts: Facts) -> Iterator[Finding]:
     """Whether there are free inodes; each file needs one. Some file systems, such as btrfs, have no limit."""
     disk = facts.disk
     if disk.total_inodes and disk.free_inodes < disk.total_inodes * INODES_SHARE:
-        what = f"{disk.free_inodes} inodes are free in {disk.path}: pods are evicted"
-        yield error(what, _other_place("delete files that are many and small"))
+        message = f"{disk.free_inodes} inodes are free in {disk.path}: pods are evicted"
+        yield error(message, _other_disk_remedy("delete directories with many small files"))
     else:
         yield ok(f"{disk.free_inodes} inodes are free" if disk.total_inodes else "inodes are not limited")
 
@@ -45,13 +45,13 @@ def upper_layer(facts: Facts) -> Iterator[Finding]:
     """Whether overlayfs can write to the state directory, which has the upper layers of containers."""
     disk = facts.disk
     if "ro" in disk.options:
-        yield error(f"{disk.path} is on a file system that is read-only", _other_place())
+        yield error(f"{disk.path} is on a read-only file system", _other_disk_remedy())
     elif disk.filesystem in NO_UPPER or disk.filesystem.startswith("fuse"):
-        what = f"{disk.path} is on {disk.filesystem}, into which overlayfs cannot write: containers do not start"
+        message = f"{disk.path} is on {disk.filesystem}, which overlayfs cannot write to: containers do not start"
         volume = f"start the container with a volume: -v knarr:{facts.layout.state_dir}"
-        yield error(what, volume if CONTAINER in facts.places else _other_place())
+        yield error(message, volume if CONTAINER in facts.places else _other_disk_remedy())
     else:
-        yield ok(f"overlayfs can write into {disk.filesystem}")
+        yield ok(f"overlayfs can write to {disk.filesystem}")
 
 
 def mount_options(facts: Facts) -> Iterator[Finding]:
@@ -59,13 +59,15 @@ def mount_options(facts: Facts) -> Iterator[Finding]:
     disk = facts.disk
     options = [option for option in ("noexec", "nodev") if option in disk.options]
     if "noexec" in options:
-        what = f"{disk.mounted_on} is mounted with {', '.join(options)}: no program runs from a pod's volumes"
-        yield warning(what, f"mount -o remount,exec,dev {disk.mounted_on}")
+        message = (
+            f"{disk.mounted_on} is mounted with {', '.join(options)}: programs in a pod's volumes cannot be executed"
+        )
+        yield warning(message, f"mount -o remount,exec,dev {disk.mounted_on}")
     elif options:
         yield note(f"{disk.mounted_on} is mounted with nodev: device files in volumes cannot be opened")
     else:
-        yield ok(f"programs run from {disk.mounted_on}")
+        yield ok(f"programs on {disk.mounted_on} can be executed")
 
 
-def _other_place(instead: str = "") -> str:
+def _other_disk_remedy(instead: str = "") -> str:
     return f"{instead + ', or ' if instead else ''}keep the cluster on another disk: ctl --state-dir DIR up"

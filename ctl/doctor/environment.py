@@ -8,7 +8,7 @@ from ctl.doctor.finding import Finding, error, note, ok
 
 TESTED = ((3, 11), (3, 14))
 """The oldest and the newest Python that knarr is tested with."""
-OWN_ENVIRONMENT = "install knarr into an environment of its own, as 'pipx install' does"
+OWN_ENVIRONMENT = "install knarr in its own virtual environment, for example with 'pipx install'"
 
 
 def python(facts: Facts) -> Iterator[Finding]:
@@ -18,7 +18,7 @@ def python(facts: Facts) -> Iterator[Finding]:
     if facts.python[:2] < oldest:
         yield error(f"Python {text} is older than {oldest[0]}.{oldest[1]}", OWN_ENVIRONMENT)
     elif facts.python[:2] > newest:
-        yield note(f"Python {text} is newer than what knarr is tested with, {newest[0]}.{newest[1]}")
+        yield note(f"Python {text} is newer than the latest tested version, {newest[0]}.{newest[1]}")
     else:
         yield ok(f"Python {text}")
 
@@ -38,32 +38,32 @@ def dependencies(facts: Facts) -> Iterator[Finding]:
     for requirement, installed in facts.requirements.items():
         if not installed or not satisfies(installed, requirement):
             bad += 1
-            what = f"{requirement} is needed, and {f'{installed} is' if installed else 'none is'} installed"
-            yield error(what, f"{facts.interpreter} -m pip install '{requirement}'")
+            message = f"{requirement} is needed, and {f'{installed} is' if installed else 'none is'} installed"
+            yield error(message, f"{facts.interpreter} -m pip install '{requirement}'")
     if not bad:
-        yield ok(f"{len(facts.requirements)} packages are there as needed")
+        yield ok(f"all {len(facts.requirements)} required packages are installed")
 
 
 def names(facts: Facts) -> Iterator[Finding]:
-    """Whether other packages conflict with ours, whose names are common words."""
-    for name, place in facts.foreign_packages.items():
-        what = f"knarr has a package '{name}', but Python finds another one of that name, {place}"
-        yield error(what, OWN_ENVIRONMENT)
+    """Whether other packages conflict with knarr's, whose names are common words."""
+    for name, path in facts.foreign_packages.items():
+        message = f"knarr's package '{name}' is shadowed by another package of the same name, {path}"
+        yield error(message, OWN_ENVIRONMENT)
     for name, distribution in facts.shared_packages.items():
-        what = f"the package {distribution} has written into the same directory '{name}' as knarr"
-        yield error(what, f"{facts.interpreter} -m pip uninstall {distribution}, then install knarr again")
+        message = f"the package {distribution} is installed in the same directory '{name}' as knarr"
+        yield error(message, f"{facts.interpreter} -m pip uninstall {distribution}, then reinstall knarr")
     if not facts.foreign_packages and not facts.shared_packages:
-        yield ok("no other package has a name of ours")
+        yield ok("no other package conflicts with knarr's packages")
 
 
 def satisfies(version: str, requirement: str) -> bool:
     """Whether a version is in the range of a requirement such as ``name>=1.2,<2``. Source: PEP 440, plain releases."""
-    have = _release(version)
-    for operator, wanted in re.findall(r"([<>=!]=|[<>])\s*([\w.]+)", requirement):
-        limit = _release(wanted)
-        size = max(len(have), len(limit))
-        one, other = (release + (0,) * (size - len(release)) for release in (have, limit))
-        holds = {
+    actual = _release(version)
+    for operator, bound in re.findall(r"([<>=!]=|[<>])\s*([\w.]+)", requirement):
+        limit = _release(bound)
+        size = max(len(actual), len(limit))
+        one, other = (release + (0,) * (size - len(release)) for release in (actual, limit))
+        results = {
             ">=": one >= other,
             "<=": one <= other,
             "==": one == other,
@@ -71,7 +71,7 @@ def satisfies(version: str, requirement: str) -> bool:
             ">": one > other,
             "<": one < other,
         }
-        if not holds[operator]:
+        if not results[operator]:
             return False
     return True
 

@@ -43,7 +43,7 @@ class Check(NamedTuple):
 
 
 class Result(NamedTuple):
-    """A finding, and the check that made it."""
+    """A finding, and the check that produced it."""
 
     check: str
     finding: Finding
@@ -70,17 +70,17 @@ def error(text: str, remedy: str) -> Finding:
 
 
 def examine(checks: Iterable[Check], facts: Facts) -> list[Result]:
-    """Run ``checks`` in order. If facts for a check are unknown, report that and go on."""
-    return [Result(check.name, finding) for check in checks for finding in _look(check, facts)]
+    """Run ``checks`` in order. If the facts for a check are unavailable, report that and continue."""
+    return [Result(check.name, finding) for check in checks for finding in _run_check(check, facts)]
 
 
-def _look(check: Check, facts: Facts) -> Sequence[Finding]:
+def _run_check(check: Check, facts: Facts) -> Sequence[Finding]:
     try:
         return list(check.look(facts))
     except LabError as err:  # the cluster's settings are unknown; the message has the remedy
         return [error(str(err), "")]
-    except (Unseen, OSError, ValueError) as err:  # ValueError: a file of this machine has an unexpected content
+    except (Unseen, OSError, ValueError) as err:  # ValueError: a file on this host has unexpected content
         if isinstance(err, OSError) and err.errno in (errno.EPERM, errno.EACCES):
-            what = f"not checked, as that needs root ({err.filename or err.strerror})"
-            return [Finding(Level.NOTE, what, facts.as_root, is_unseen=True)]
+            message = f"not checked: requires root ({err.filename or err.strerror})"
+            return [Finding(Level.NOTE, message, facts.as_root, is_unseen=True)]
         return [Finding(Level.NOTE, f"not checked: {err}", is_unseen=True)]

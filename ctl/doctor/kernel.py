@@ -16,12 +16,12 @@ FEATURES = {
     "NF_TABLES": ("nf_tables", "the packet filter"),
     "NFT_CT": ("nft_ct", "rules about connections"),
     "NFT_NAT": ("nft_nat", "published ports"),
-    "NFT_MASQ": ("nft_masq", "pods' way to the world"),
+    "NFT_MASQ": ("nft_masq", "outbound traffic of pods"),
     "NFT_FIB_INET": ("nft_fib_inet", "published ports"),
-    "NF_CONNTRACK": ("nf_conntrack", "published ports, and pods' way to the world"),
+    "NF_CONNTRACK": ("nf_conntrack", "published ports, and outbound traffic of pods"),
 }
 """Options of the kernel's configuration: the module of each, and what a cluster needs it for."""
-WITHOUT_ROOT = {"INET_DIAG": ("inet_diag", "the ports of a cluster without root")}
+WITHOUT_ROOT = {"INET_DIAG": ("inet_diag", "the ports of a rootless cluster")}
 
 
 def version(facts: Facts) -> Iterator[Finding]:
@@ -32,7 +32,7 @@ def version(facts: Facts) -> Iterator[Finding]:
     elif number < OLDEST:
         yield error(f"Linux {facts.release} is older than {'.'.join(map(str, OLDEST))}", _upgrade(facts))
     elif facts.machine not in MACHINES:
-        yield error(f"this machine is {facts.machine}", f"use a 64-bit system on {' or '.join(MACHINES)}")
+        yield error(f"this host is {facts.machine}", f"use a 64-bit system on {' or '.join(MACHINES)}")
     else:
         yield ok(f"Linux {facts.release} on {facts.machine}")
 
@@ -40,25 +40,25 @@ def version(facts: Facts) -> Iterator[Finding]:
 def overlay(facts: Facts) -> Iterator[Finding]:
     """Whether there is overlayfs, which containers' file systems need."""
     if "overlay" in facts.filesystems or "overlay" in facts.modules_on_disk or CONTAINER in facts.places:
-        yield ok("overlayfs is there")
+        yield ok("overlayfs is available")
     else:
-        yield error("there is no overlayfs, which containers' file systems are made of", _load("overlay", facts))
+        yield error("there is no overlayfs, which container file systems require", _load_remedy("overlay", facts))
 
 
 def namespaces(facts: Facts) -> Iterator[Finding]:
     """Whether all namespaces exist. Only some pods need user namespaces."""
     missing = [name for name in NAMESPACES if name not in facts.namespaces]
     if missing:
-        yield error(f"the kernel has no namespaces of the kind {', '.join(missing)}", _upgrade(facts))
+        yield error(f"the kernel does not support these namespaces: {', '.join(missing)}", _upgrade(facts))
     elif facts.user:
-        yield ok("all namespaces of containers are there")  # place-rights tries the user namespace
+        yield ok("all container namespaces are available")  # place-rights tests the user namespace
     elif "user" not in facts.namespaces:
         yield warning("there are no user namespaces: pods with hostUsers: false do not start", _upgrade(facts))
     elif facts.user_namespaces_max == 0:
-        what = "user namespaces are switched off: pods with hostUsers: false do not start"
-        yield warning(what, "sysctl -w user.max_user_namespaces=15000")
+        message = "user namespaces are disabled: pods with hostUsers: false do not start"
+        yield warning(message, "sysctl -w user.max_user_namespaces=15000")
     else:
-        yield ok("all namespaces are there")
+        yield ok("all namespaces are available")
 
 
 def seccomp(facts: Facts) -> Iterator[Finding]:
@@ -79,9 +79,9 @@ def features(facts: Facts) -> Iterator[Finding]:
         if state[option] == "n" or (state[option] == "m" and not _can_load(module, facts))
     }
     for module, purpose in absent.items():
-        yield error(f"the kernel has no {module}, needed for {purpose}", _load(module, facts))
+        yield error(f"the kernel has no {module}, needed for {purpose}", _load_remedy(module, facts))
     if not absent:
-        yield ok("bridges, nftables and connection tracking are there")
+        yield ok("bridges, nftables and connection tracking are available")
 
 
 def modules(facts: Facts) -> Iterator[Finding]:
@@ -89,8 +89,8 @@ def modules(facts: Facts) -> Iterator[Finding]:
     if {CONTAINER, WSL} & {*facts.places}:
         yield ok("the host provides the modules")
     elif facts.has_modules and not facts.modules_on_disk:
-        what = f"/lib/modules has nothing for the running kernel, {facts.release}: modules not loaded yet cannot be"
-        yield warning(what, "if the kernel was upgraded since the machine started: reboot")
+        message = f"/lib/modules has nothing for the running kernel, {facts.release}: no more modules can be loaded"
+        yield warning(message, "if the kernel was upgraded since the last boot: reboot")
     else:
         yield ok("modules can be loaded" if facts.has_modules else "the kernel needs no modules")
 
@@ -106,7 +106,7 @@ def _upgrade(facts: Facts) -> str:
     return f"upgrade the {'host' if CONTAINER in facts.places else 'distribution'}'s kernel, then run: reboot"
 
 
-def _load(module: str, facts: Facts) -> str:
+def _load_remedy(module: str, facts: Facts) -> str:
     if facts.has_modules and not facts.modules_on_disk and not {CONTAINER, WSL} & {*facts.places}:
         return "the running kernel's modules are not on the disk, as after an upgrade. Run: reboot"
     return f"modprobe {module}" if module in facts.modules_on_disk else _upgrade(facts)

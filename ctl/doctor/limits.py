@@ -13,13 +13,13 @@ FILES_MIN, FILES_FEW = 1024, 8192
 def inotify(facts: Facts) -> Iterator[Finding]:
     """Inotify limits. When they are reached, programs that watch files fail with "too many open files"."""
     instances, watches, used = facts.inotify_instances_max, facts.inotify_watches_max, facts.inotify_instances_used
-    raise_it = f"sysctl -w fs.inotify.max_user_instances={max(instances * 4, 1024)}"
+    remedy = f"sysctl -w fs.inotify.max_user_instances={max(instances * 4, 1024)}"
     if used >= instances * NEARLY:
-        yield warning(f"{used} of {instances} inotify instances are used", raise_it)
+        yield warning(f"{used} of {instances} inotify instances are used", remedy)
     elif instances < INOTIFY_INSTANCES_FEW:
-        yield note(f"{instances} inotify instances are few for many pods that watch files", raise_it)
+        yield note(f"the limit of {instances} inotify instances is low for many pods that watch files", remedy)
     if watches < INOTIFY_WATCHES_FEW:
-        yield note(f"{watches} inotify watches are few for pods that watch files", _WATCHES)
+        yield note(f"the limit of {watches} inotify watches is low for pods that watch files", _WATCHES)
     if used < instances * NEARLY and instances >= INOTIFY_INSTANCES_FEW and watches >= INOTIFY_WATCHES_FEW:
         yield ok(f"{used} of {instances} inotify instances are used")
 
@@ -29,32 +29,32 @@ _WATCHES = "sysctl -w fs.inotify.max_user_watches=524288"
 
 def open_files(facts: Facts) -> Iterator[Finding]:
     """Limits of open files. Each connection counts as one. Components raise their own limit as far as they may."""
-    limit, used, most = facts.open_files_max, facts.files_used, facts.files_max
+    limit, used, host_limit = facts.open_files_max, facts.files_used, facts.files_max
     if limit < FILES_FEW:
-        what = f"a process may have {limit} open files, and a connection is one"
-        yield (error if limit < FILES_MIN else warning)(what, "ulimit -n 65536")
-    elif used >= most * NEARLY:
-        yield warning(f"{used} of {most} files are open on this machine", f"sysctl -w fs.file-max={most * 2}")
+        message = f"a process may have only {limit} open files, including connections"
+        yield (error if limit < FILES_MIN else warning)(message, "ulimit -n 65536")
+    elif used >= host_limit * NEARLY:
+        yield warning(f"{used} of {host_limit} files are open on this host", f"sysctl -w fs.file-max={host_limit * 2}")
     else:
         yield ok(f"a process may have {limit} open files")
 
 
 def pids(facts: Facts) -> Iterator[Finding]:
     """The limit of threads."""
-    used, most = facts.threads_used, facts.threads_max
-    if used >= most * NEARLY:
-        raise_it = f"sysctl -w kernel.pid_max={min(most * 4, 4_194_304)} kernel.threads-max={most * 4}"
-        yield warning(f"{used} of {most} threads are running", raise_it)
+    used, limit = facts.threads_used, facts.threads_max
+    if used >= limit * NEARLY:
+        remedy = f"sysctl -w kernel.pid_max={min(limit * 4, 4_194_304)} kernel.threads-max={limit * 4}"
+        yield warning(f"{used} of {limit} threads are running", remedy)
     else:
-        yield ok(f"{used} of {most} threads are running")
+        yield ok(f"{used} of {limit} threads are running")
 
 
 def connections(facts: Facts) -> Iterator[Finding]:
     """The limit of tracked connections. When it is reached, the kernel drops all new connections, not only the
     cluster's."""
-    used, most = facts.conntrack_used, facts.conntrack_max
-    if most and used >= most * NEARLY:
-        raise_it = f"sysctl -w net.netfilter.nf_conntrack_max={most * 4}"
-        yield warning(f"{used} of {most} connections are tracked; beyond that, new ones are dropped", raise_it)
+    used, limit = facts.conntrack_used, facts.conntrack_max
+    if limit and used >= limit * NEARLY:
+        remedy = f"sysctl -w net.netfilter.nf_conntrack_max={limit * 4}"
+        yield warning(f"{used} of {limit} connections are tracked; beyond that, new ones are dropped", remedy)
     else:
-        yield ok(f"{used} of {most} connections are tracked" if most else "no connections are tracked yet")
+        yield ok(f"{used} of {limit} connections are tracked" if limit else "no connections are tracked yet")

@@ -1,4 +1,4 @@
-"""Checks for other container tools on the machine. Pure."""
+"""Checks for other container tools on the host. Pure."""
 
 from collections.abc import Iterator
 
@@ -28,29 +28,31 @@ def engines(facts: Facts) -> Iterator[Finding]:
     if "dockerd" in installed and "containerd" in installed:
         installed.remove("containerd")  # it is part of Docker
     for name in installed:
-        who, copy = ENGINES[name]
-        yield note(f"{who} runs here too, with images of its own", f"to have one of them here: {copy}")
+        engine, copy = ENGINES[name]
+        yield note(f"{engine} is also running, and has its own images", f"to copy one of them: {copy}")
     if not installed:
-        yield ok("no other container engine runs")
+        yield ok("no other container engine is running")
 
 
 def clusters(facts: Facts) -> Iterator[Finding]:
     """Other Kubernetes nodes. They use the same ports and directories."""
     installed = [name for name in CLUSTERS if name in facts.programs]
     for name in installed:
-        what = f"this machine is a node of another Kubernetes ({name} runs): ports and /var/log/pods are shared"
-        yield warning(what, CLUSTERS[name])
+        message = (
+            f"this host is a node of another Kubernetes cluster ({name} is running): ports and /var/log/pods are shared"
+        )
+        yield warning(message, CLUSTERS[name])
     if not installed:
-        yield ok("this machine is no node of another Kubernetes")
+        yield ok("this host is not a node of another Kubernetes cluster")
 
 
 def cni(facts: Facts) -> Iterator[Finding]:
     """CNI configurations. A cluster does not use them, because it has its own network, but a runtime that is started by
     hand can."""
     if facts.user:
-        yield ok("a cluster without root has a network of its own")
+        yield ok("a rootless cluster has its own network")
     elif facts.cni_files:
-        what = f"/etc/cni/net.d has {', '.join(facts.cni_files)}: a cluster of 'ctl up' has its own network instead"
-        yield note(what, "to use it, start the runtime alone: python -m cri_runtime --cni-conf-dir /etc/cni/net.d")
+        message = f"/etc/cni/net.d has {', '.join(facts.cni_files)}: 'ctl up' creates its own network instead"
+        yield note(message, "to use it, start the runtime alone: python -m cri_runtime --cni-conf-dir /etc/cni/net.d")
     else:
-        yield ok("no CNI configuration lies in /etc/cni/net.d")
+        yield ok("no CNI configuration found in /etc/cni/net.d")

@@ -1,4 +1,4 @@
-"""Checks of the place where the cluster runs, and of the rights of its user there. Pure."""
+"""Checks of the platform that the cluster runs on, and of the user's privileges there. Pure."""
 
 from collections.abc import Iterator
 
@@ -13,17 +13,19 @@ IN_CONTAINER = (
 )
 FOR_SWITCH = {
     "kernel.apparmor_restrict_unprivileged_userns": ("AppArmor restricts them", 0),
-    "kernel.unprivileged_userns_clone": ("only root may have them", 1),
-    "user.max_user_namespaces": ("they are switched off", 15000),
+    "kernel.unprivileged_userns_clone": ("only root may create them", 1),
+    "user.max_user_namespaces": ("they are disabled", 15000),
 }
 """For each sysctl that denies user namespaces: what that means, and the value that allows them."""
 
 
 def kind(facts: Facts) -> Iterator[Finding]:
     """Who runs the cluster, and where."""
-    where = "".join(f" {'in' if each in (USER_NAMESPACE, CHROOT, CONTAINER) else 'on'} {each}" for each in facts.places)
+    where = "".join(
+        f" {'in' if place in (USER_NAMESPACE, CHROOT, CONTAINER) else 'on'} {place}" for place in facts.places
+    )
     if CHROOT in facts.places and not any(mount.target == "/" for mount in facts.mounts):
-        yield error("the root of this chroot is no mount point: containers do not start", _for_chroot(facts))
+        yield error("the root of this chroot is not a mount point: containers do not start", _chroot_remedy(facts))
     else:
         yield ok(f"the cluster runs {'without root' if facts.user else 'as root'}{where}")
 
@@ -31,36 +33,38 @@ def kind(facts: Facts) -> Iterator[Finding]:
 def rights(facts: Facts) -> Iterator[Finding]:
     """Whether the kernel allows what the start of a container needs."""
     if facts.refusal is None:
-        yield ok("namespaces, mounts and networks can be made")
+        yield ok("namespaces, mounts and networks can be created")
         return
-    step, why = facts.refusal
-    what = f"no container starts, since knarr may not {step} ({why})"
+    step, reason = facts.refusal
+    message = f"containers cannot start because knarr is not permitted to {step} ({reason})"
     if facts.user and facts.closed_switches and step in (trial.USER, trial.NAMESPACES, trial.MOUNT):
-        switch = facts.closed_switches[0]
-        meaning, value = FOR_SWITCH[switch]
-        remedy = f"an administrator runs: sysctl -w {switch}={value} (a line in /etc/sysctl.d keeps it)"
-        yield error(f"{what}: {meaning}", f"{remedy}, and {IN_CONTAINER}" if CONTAINER in facts.places else remedy)
+        sysctl = facts.closed_switches[0]
+        meaning, value = FOR_SWITCH[sysctl]
+        remedy = f"ask an administrator to run: sysctl -w {sysctl}={value} (add it to /etc/sysctl.d to persist it)"
+        yield error(f"{message}: {meaning}", f"{remedy}, and {IN_CONTAINER}" if CONTAINER in facts.places else remedy)
     elif CHROOT in facts.places:
-        yield error(what, _for_chroot(facts))
+        yield error(message, _chroot_remedy(facts))
     elif step == trial.OVERLAY and (facts.user or USER_NAMESPACE in facts.places):
-        yield error(what, "without root this needs Linux 5.11; an administrator may have to run: modprobe overlay")
+        yield error(message, "without root this needs Linux 5.11; an administrator may have to run: modprobe overlay")
     elif CONTAINER in facts.places:
-        yield error(what, IN_CONTAINER)
+        yield error(message, IN_CONTAINER)
     elif USER_NAMESPACE in facts.places:
-        yield error(what, "run ctl as yourself, outside of this user namespace: it makes those that it needs")
+        yield error(
+            message, "run ctl as yourself, outside of this user namespace: it creates the namespaces that it needs"
+        )
     else:
-        yield error(what, "run ctl outside of the sandbox, such as a restricted systemd unit, that refuses this")
+        yield error(message, "run ctl outside of the sandbox, such as a restricted systemd unit, that refuses this")
 
 
-def _for_chroot(facts: Facts) -> str:
+def _chroot_remedy(facts: Facts) -> str:
     if facts.user:
-        return "run ctl outside of the chroot: the kernel gives users no namespaces in one"
+        return "run ctl outside of the chroot: the kernel does not allow user namespaces in a chroot"
     return "leave the chroot, run 'mount --rbind DIR DIR' with its directory, and enter it again"
 
 
 def ids(facts: Facts) -> Iterator[Finding]:
-    """Whether containers can have other users than root."""
+    """Whether containers can run as users other than root."""
     if facts.user and not facts.has_further_ids:
-        yield note("you have one user id: programs that change to another user fail in containers", REMEDY)
+        yield note("you have no subordinate user IDs: programs that switch to another user fail in containers", REMEDY)
     else:
-        yield ok("containers can have users of their own")
+        yield ok("containers can run as any user")

@@ -11,47 +11,51 @@ def as_json(results: Sequence[Result]) -> str:
     """An object with all findings, and whether a cluster can come up."""
     findings = [
         {
-            "check": each.check,
-            "level": str(each.finding.level),
-            "text": each.finding.text,
-            "remedy": each.finding.remedy,
+            "check": result.check,
+            "level": str(result.finding.level),
+            "text": result.finding.text,
+            "remedy": result.finding.remedy,
         }
-        for each in results
+        for result in results
     ]
     return json.dumps({"ready": is_ready(results), "findings": findings}, indent=2)
 
 
 def as_text(results: Sequence[Result]) -> str:
     """A table of all findings, then the remedies, then the conclusion."""
-    rows = [(str(each.finding.level), each.check, each.finding.text) for each in results]
+    rows = [(str(result.finding.level), result.check, result.finding.text) for result in results]
     table = render(("LEVEL", "CHECK", "FINDING"), rows)
     to_do: dict[str, list[str]] = {}
-    for each in results:
-        if each.finding.remedy:
-            to_do.setdefault(each.finding.remedy, []).append(each.check)
+    for result in results:
+        if result.finding.remedy:
+            to_do.setdefault(result.finding.remedy, []).append(result.check)
     lines = [f"  {', '.join(dict.fromkeys(checks))}: {remedy}\n" for remedy, checks in to_do.items()]
     return table + "".join(["\nWhat to do:\n", *lines] if lines else []) + f"\n{verdict(results)}"
 
 
 def verdict(results: Sequence[Result]) -> str:
     """The conclusion in one sentence."""
-    errors, warnings = (sum(each.finding.level is level for each in results) for level in (Level.ERROR, Level.WARNING))
-    unseen = sum(each.finding.is_unseen for each in results)
+    errors, warnings = (
+        sum(result.finding.level is level for result in results) for level in (Level.ERROR, Level.WARNING)
+    )
+    skipped = sum(result.finding.is_unseen for result in results)
     counts = [_count(errors, "error")] if errors else []
-    counts += [_count(warnings, "warning"), *([f"{_count(unseen, 'check')} not made"] if unseen else [])]
-    return f"This machine is {'not ready' if errors else 'ready'} for a cluster: {', '.join(counts)}."
+    counts += [_count(warnings, "warning"), *([f"{_count(skipped, 'check')} skipped"] if skipped else [])]
+    return f"This host is {'not ready' if errors else 'ready'} for a cluster: {', '.join(counts)}."
 
 
 def is_ready(results: Sequence[Result]) -> bool:
     """Whether nothing prevents a cluster."""
-    return all(each.finding.level < Level.ERROR for each in results)
+    return all(result.finding.level < Level.ERROR for result in results)
 
 
 def warnings(results: Sequence[Result]) -> str:
     """The warnings and errors with their remedies; empty if there are none."""
-    bad = [each.finding for each in results if each.finding.level >= Level.WARNING]
-    return "".join(f"warning: {each.text}\n{f'  {each.remedy}{chr(10)}' if each.remedy else ''}" for each in bad)
+    problems = [result.finding for result in results if result.finding.level >= Level.WARNING]
+    return "".join(
+        f"warning: {finding.text}\n{f'  {finding.remedy}{chr(10)}' if finding.remedy else ''}" for finding in problems
+    )
 
 
-def _count(number: int, what: str) -> str:
-    return f"{number or 'no'} {what}{'' if number == 1 else 's'}"
+def _count(number: int, noun: str) -> str:
+    return f"{number or 'no'} {noun}{'' if number == 1 else 's'}"

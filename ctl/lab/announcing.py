@@ -1,6 +1,6 @@
-"""Tells the cluster on the machines of their time line: ``python -m ctl.lab.announcing LAB``, in one of them.
+"""Publishes a lab's timeline as events: ``python -m ctl.lab.announcing LAB``, run in one of the lab's machines.
 
-Each entry becomes an event of the machine's node, so that ``ctl get events`` shows it beside what followed from it.
+Each entry becomes an event of the machine's node, so that ``ctl get events`` shows it next to its consequences.
 """
 
 import asyncio
@@ -22,15 +22,15 @@ if TYPE_CHECKING:
     from protos.k8s import core_v1_pb2 as core
 
 DEADLINE_S = 120.0
-"""How long to try. Without a majority of its control planes, a cluster takes no events. The next messenger has them."""
+"""How long to retry. A cluster without quorum accepts no events; the next publisher sends the remaining ones."""
 RETRY_S = 1.0
 
 
 def send(machine: Machine, directory: Path) -> None:
-    """Start the messenger in ``machine``, with which it also ends."""
-    words = machine.words(sys.executable, "-P", "-m", __name__, str(directory))
+    """Start the publisher in ``machine``. It exits when the machine stops."""
+    argv = machine.words(sys.executable, "-P", "-m", __name__, str(directory))
     subprocess.run(
-        ["sh", "-c", '"$@" >/dev/null 2>&1 &', "send", *words],
+        ["sh", "-c", '"$@" >/dev/null 2>&1 &', "send", *argv],
         env=machine.environment(),
         stdin=subprocess.DEVNULL,
         cwd="/",
@@ -40,7 +40,7 @@ def send(machine: Machine, directory: Path) -> None:
 
 
 def teller(planes: Sequence[str], cuts: Collection[Cut]) -> str | None:
-    """The control plane that reaches most of the others, both ways: the cluster can go on where it is. Pure."""
+    """The control plane with two-way connectivity to the most others: it is on the side that has quorum. Pure."""
 
     def reached(plane: str) -> int:
         return sum((plane, other) not in cuts and (other, plane) not in cuts for other in planes)
@@ -54,15 +54,15 @@ async def tell(directory: Path, state_dir: Path) -> None:
     from ctl.connecting.context import Context
 
     marker = directory / "told"
-    end = time.monotonic() + DEADLINE_S
+    deadline = time.monotonic() + DEADLINE_S
     async with Context(state_dir=state_dir).client() as client:
-        while time.monotonic() < end:
+        while time.monotonic() < deadline:
             count = int(marker.read_text()) if marker.exists() else 0
             entries = timeline.read(directory)
             if count >= len(entries):
                 return
             try:
-                with suppress(errors.AlreadyExists):  # told by a messenger that could not say so any more
+                with suppress(errors.AlreadyExists):  # created by a publisher that died before recording it
                     await client.create(event_of(entries[count]))
             except errors.ApiError:
                 await asyncio.sleep(RETRY_S)
@@ -77,9 +77,9 @@ def event_of(entry: Entry) -> "core.Event":
     kind = "Warning" if entry.what in timeline.TROUBLES else "Normal"
     event = core.Event(type=kind, reason=entry.what, message=entry.message, count=1, reportingComponent="lab")
     event.metadata.namespace, event.metadata.name = "default", f"{entry.machine}.{int(entry.at * 1e9):x}"
-    about = event.involvedObject
+    involved = event.involvedObject
     # The uid is the node's name, as in the kubelet's events.
-    about.apiVersion, about.kind, about.name, about.uid = "v1", "Node", entry.machine, entry.machine
+    involved.apiVersion, involved.kind, involved.name, involved.uid = "v1", "Node", entry.machine, entry.machine
     event.source.component, event.source.host = "lab", entry.machine
     event.firstTimestamp.seconds = event.lastTimestamp.seconds = int(entry.at)
     return event

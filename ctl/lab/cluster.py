@@ -1,7 +1,7 @@
 """A cluster as an object, for tests, notebooks and scripts.
 
 ``with Cluster(nodes=3) as cluster: cluster.ctl("apply", "-f", "app.yaml")``. A cluster has its own directory, ports and
-networks, runs beside others, and leaves nothing behind.
+networks, runs alongside other clusters, and leaves nothing behind.
 
 ``with Cluster(machines=3) as cluster: cluster.kill("a")``: the same on several machines, which can be cut off from each
 other, killed and paused (``ctl.lab``).
@@ -37,8 +37,8 @@ class Cluster:
     ``restart``: restart components that die. Without it they stay dead until ``up()``, so that a test can kill one and
     observe the cluster without it.
 
-    ``machines``: start so many machines, named a, b, c and so on, with a node each. The first three are control planes,
-    unless ``control_planes`` is another number. They always serve the HTTP API, and restart components.
+    ``machines``: start this many machines, named a, b, c and so on, with a node each. The first three are control
+    planes, unless ``control_planes`` is another number. They always serve the HTTP API, and restart components.
     """
 
     def __init__(
@@ -53,13 +53,13 @@ class Cluster:
         self.nodes, self.rest, self.restart = machines or nodes, rest, restart
         self.machines, self.control_planes = machines, control_planes
         if machines and nodes > 1:
-            raise CtlError("each machine has one node: give 'nodes' or 'machines'")
+            raise CtlError("each machine has one node: specify either 'nodes' or 'machines'")
         # A short path, because the paths of sockets are limited.
         self.state_dir = state_dir or Path(tempfile.mkdtemp(prefix="knarr-", dir="/tmp"))
         self._is_temporary = state_dir is None
         self._lab: Lab | None = None
         if machines:
-            from ctl.lab import lab  # not above: clusters of one machine work beside foreign packages
+            from ctl.lab import lab  # imported late, so that single-host clusters work even with shadowed packages
 
             self._lab = lab.Lab(self.state_dir)
         self.layout = Layout(self.state_dir / "a" / "state" if machines else self.state_dir)
@@ -81,7 +81,7 @@ class Cluster:
         self.close()
 
     def up(self) -> str:
-        """Start the components that do not run, like ``ctl up``, and machines that are off."""
+        """Start the components that are stopped, like ``ctl up``, and machines that are off."""
         if self._lab:
             from ctl.lab import forming
 
@@ -105,7 +105,7 @@ class Cluster:
             self._remove_temporary()
 
     def _remove_temporary(self) -> None:
-        """A directory that the caller has named keeps the files that knarr did not create."""
+        """Remove a temporary directory. In a directory given by the caller, files that knarr did not create stay."""
         if self._is_temporary:
             shutil.rmtree(self.state_dir, ignore_errors=True)
 
@@ -116,10 +116,10 @@ class Cluster:
     ) -> "subprocess.CompletedProcess[str]":
         """Run ``ctl words...`` and return the finished process, also if it failed.
 
-        ``machine``: run it there; default the first one that is on.
+        ``machine``: where to run it; defaults to the first running machine.
         """
         if self._lab or machine:
-            return self._on(machine).run("ctl", *words, stdin=stdin, timeout=timeout_s)
+            return self._pick_machine(machine).run("ctl", *words, stdin=stdin, timeout=timeout_s)
         return subprocess.run(
             [sys.executable, "-P", "-m", "ctl", *words],
             env=environment_for(self.state_dir),
@@ -132,17 +132,19 @@ class Cluster:
 
     def ctl(self, *words: str, stdin: str | None = None, machine: str = "") -> str:
         """Run ``ctl words...`` as ``run`` does, and return its standard output. Raises CtlError if it fails."""
-        done = self.run(*words, stdin=stdin, machine=machine) if machine else self.run(*words, stdin=stdin)
-        if done.returncode:
-            raise CtlError(f"ctl {' '.join(words)}: exit code {done.returncode}\n{done.stdout}{done.stderr}".rstrip())
-        return done.stdout
+        result = self.run(*words, stdin=stdin, machine=machine) if machine else self.run(*words, stdin=stdin)
+        if result.returncode:
+            raise CtlError(
+                f"ctl {' '.join(words)}: exit code {result.returncode}\n{result.stdout}{result.stderr}".rstrip()
+            )
+        return result.stdout
 
     def get(self, *words: str) -> Any:
         """Run ``ctl get words... -o json`` and return the decoded output."""
         return json.loads(self.ctl("get", *words, "-o", "json"))
 
     def client(self) -> "Client":
-        """An asyncio client of the API, with the admin's rights; use it with ``async with``.
+        """An asyncio client of the API, with admin permissions; use it with ``async with``.
 
         Raises CtlError if the program has imported another package named ``control`` or ``protos``.
         """
@@ -153,19 +155,19 @@ class Cluster:
 
         if self._lab:
             planes = self._lab.planes()
-            servers = [read_settings(each.layout).at(each.address, "apiserver") for each in planes]
-            return Client(servers, tls=self._on().layout.admin_tls())
+            servers = [read_settings(plane.layout).at(plane.address, "apiserver") for plane in planes]
+            return Client(servers, tls=self._pick_machine().layout.admin_tls())
         return Client(read_settings(self.layout).address("apiserver"), tls=self.layout.admin_tls())
 
     @property
     def kubeconfig(self) -> Path:
         """The kubeconfig file for kubectl and client libraries; needs ``rest``.
 
-        With several machines, it leads to the first that is on: read this again after that one was killed.
+        With several machines, it points to the first running one: read this again after that machine is killed.
         """
         if not self._lab:
             return self.layout.kubeconfig
-        machine = self._on()
+        machine = self._pick_machine()
         path = self.state_dir / "kubeconfig"
         path.touch(mode=0o600)
         path.write_text(
@@ -176,46 +178,46 @@ class Cluster:
     # -- several machines ------------------------------------------------------------------------------------------
 
     def cut(self, machine: str, *others: str, one_way: bool = False) -> None:
-        """Lose all packets between a machine and others, by default all others. ``one_way``: only those it sends."""
-        self._several.cut(machine, *others, one_way=one_way)
+        """Drop all packets between a machine and others, by default all others. ``one_way``: only those it sends."""
+        self._required_lab.cut(machine, *others, one_way=one_way)
 
     def heal(self, *machines: str) -> None:
-        """Mend all cuts, those of one machine, or those between it and others."""
-        self._several.heal(*machines)
+        """Remove all cuts, those of one machine, or those between it and others."""
+        self._required_lab.heal(*machines)
 
     def kill(self, *machines: str) -> None:
-        """Pull the plug of machines: they are silent at once, and their files stay."""
+        """Power off machines: they stop responding immediately, and their files are kept."""
         for machine in machines:
-            self._several.kill(machine)
+            self._required_lab.kill(machine)
 
     def start(self, *machines: str) -> None:
-        """Start machines that were killed, and what they had of the cluster."""
+        """Start machines that were killed, and their cluster components."""
         from ctl.lab.forming import start
 
         for machine in machines:
-            self._several.revive(machine)
-            start(self._on(machine))
+            self._required_lab.revive(machine)
+            start(self._pick_machine(machine))
 
     def pause(self, *machines: str) -> None:
         """Stop all processes of machines, as if they hang: connections stay open."""
         for machine in machines:
-            self._several.pause(machine)
+            self._required_lab.pause(machine)
 
     def resume(self, *machines: str) -> None:
-        """Let paused machines go on."""
+        """Resume paused machines."""
         for machine in machines:
-            self._several.resume(machine)
+            self._required_lab.resume(machine)
 
     @property
-    def _several(self) -> "Lab":
+    def _required_lab(self) -> "Lab":
         if self._lab is None:
-            raise CtlError("this cluster has no machines of its own: make it with Cluster(machines=3)")
+            raise CtlError("this cluster has no machines: create it with Cluster(machines=3)")
         return self._lab
 
-    def _on(self, name: str = "") -> "Machine":
-        """The machine of this name, or the first that is on and has a control plane."""
+    def _pick_machine(self, name: str = "") -> "Machine":
+        """The machine with this name, or the first running machine that has a control plane."""
         if name:
-            return self._several.machine(name)
-        if planes := self._several.planes():
+            return self._required_lab.machine(name)
+        if planes := self._required_lab.planes():
             return planes[0]
-        raise CtlError("no control plane is on: start(), resume() and up() help")
+        raise CtlError("no control plane is running: call start(), resume() or up()")

@@ -1,4 +1,4 @@
-"""``ctl lab``: machines on this computer, to try out what a cluster does when links and machines fail."""
+"""``ctl lab``: simulated machines on this host, for testing how a cluster handles link and machine failures."""
 
 import asyncio
 import functools
@@ -23,7 +23,7 @@ from ctl.printing.table import render
 
 
 def with_lab(command: Callable[..., None]) -> Callable[..., None]:
-    """Call a command with the lab beside the state directory. Without root, the lab has namespaces of its own."""
+    """Call a command with the lab next to the state directory. Without root, the lab runs in its own namespaces."""
 
     @functools.wraps(command)
     def call(context: Context, **values: Any) -> None:
@@ -48,10 +48,10 @@ def with_lab(command: Callable[..., None]) -> Callable[..., None]:
 )
 @with_lab
 def up(lab: Lab, machines: int, planes: int | None) -> None:
-    """Start machines named a, b, c and so on, and make one cluster of them.
+    """Start machines named a, b, c and so on, and form one cluster from them.
 
-    They are on one link, each with its own network, processes and state directory. Running it again starts what is off,
-    and adds machines. With '--control-planes 0' they are empty: try 'ctl up' and 'ctl join' there yourself.
+    The machines share one link, and each has its own network, processes and state directory. Run it again to start
+    stopped machines or add more. With '--control-planes 0' no cluster is created: run 'ctl up' and 'ctl join' yourself.
     """
     if planes is None:
         planes = forming.planes_of(machines)
@@ -78,7 +78,7 @@ def down(lab: Lab) -> None:
         return cli.echo("there is no lab")
     machines = count(len(lab.machines()), "machine")
     lab.remove()
-    cli.echo(f"removed {machines}, with all that was on them")
+    cli.echo(f"removed {machines} and all their data")
 
 
 @cli.command("list")
@@ -100,21 +100,21 @@ def list_(lab: Lab) -> None:
 def run(lab: Lab, name: str, words: Sequence[str]) -> None:
     """Run a command on a machine, or a shell: 'ctl lab run b -- ctl status', 'ctl lab run b'.
 
-    Exit code: the command's. 'ctl' and 'kubectl' there use that machine's cluster. Files are those of this computer.
+    Exits with the command's exit code. 'ctl' and 'kubectl' use that machine's cluster. Files are shared with the host.
     """
     machine = lab.machine(name)
     command = [*(words[1:] if words[:1] == ["--"] or words[:1] == ("--",) else words)]
-    line = machine.words(*(command or [os.environ.get("SHELL") or "sh"]))
-    os.execvpe(line[0], line, dict(machine.environment()))
+    argv = machine.words(*(command or [os.environ.get("SHELL") or "sh"]))
+    os.execvpe(argv[0], argv, dict(machine.environment()))
 
 
 @cli.command()
 @cli.argument("name", metavar="MACHINE")
 @cli.argument("others", nargs=-1, metavar="[OTHER...]")
-@cli.option("--one-way", is_flag=True, help="Lose only what the first machine sends, not the answers to it.")
+@cli.option("--one-way", is_flag=True, help="Drop only the packets that the first machine sends, not those sent to it.")
 @with_lab
 def cut(lab: Lab, name: str, others: Sequence[str], one_way: bool) -> None:
-    """Cut the link between a machine and others, by default all others. Packets are lost, and nobody is told."""
+    """Cut the link between a machine and others, by default all others. Packets are dropped silently."""
     cli.echo(lab.cut(name, *others, one_way=one_way))
 
 
@@ -122,20 +122,20 @@ def cut(lab: Lab, name: str, others: Sequence[str], one_way: bool) -> None:
 @cli.argument("names", nargs=-1, metavar="[MACHINE [OTHER...]]")
 @with_lab
 def heal(lab: Lab, names: Sequence[str]) -> None:
-    """Mend all cuts, those of one machine, or those between it and others."""
+    """Remove all cuts, those of one machine, or those between it and others."""
     cli.echo(lab.heal(*names))
 
 
 def _each(name: str, text: str, act: Callable[[Lab, str], str]) -> cli.Command:
-    """A command that does the same to each machine that is named."""
+    """Build a command that applies one action to each named machine."""
 
     @cli.argument("names", nargs=-1, required=True, metavar="MACHINE...")
     @with_lab
     def command(lab: Lab, names: Sequence[str]) -> None:
-        for each in names:
-            lab.status_of(each)  # a wrong name changes nothing
-        for each in names:
-            cli.echo(act(lab, each))
+        for machine_name in names:
+            lab.status_of(machine_name)  # validate all names before changing anything
+        for machine_name in names:
+            cli.echo(act(lab, machine_name))
 
     command.__doc__ = text
     return cli.Command(command, name)
@@ -147,21 +147,21 @@ def _start(lab: Lab, name: str) -> str:
     return f"{message}\n{forming.start(machine)}" if machine.layout.settings.exists() else message
 
 
-kill = _each("kill", "Pull the plug of machines: they are silent at once, and their files stay.", Lab.kill)
+kill = _each("kill", "Power off machines: they stop responding immediately, and their files are kept.", Lab.kill)
 pause = _each("pause", "Stop all processes of machines, as if they hang: connections stay open.", Lab.pause)
-resume = _each("resume", "Let paused machines go on.", Lab.resume)
-start = _each("start", "Start machines that were killed, and what they had of the cluster.", _start)
+resume = _each("resume", "Resume paused machines.", Lab.resume)
+start = _each("start", "Start machines that were killed, and their cluster components.", _start)
 
 
 @cli.command()
 @with_lab
 def events(lab: Lab) -> None:
-    """Show what was done to the machines, and when. 'ctl get events' has the same, with what followed from it."""
+    """Show what was done to the machines, and when. 'ctl get events' also shows the consequences."""
     if not lab.exists:
         raise LabError("there is no lab: 'ctl lab up' starts one")
     rows = [
-        (datetime.fromtimestamp(each.at).strftime("%H:%M:%S"), each.what, each.message)
-        for each in timeline.read(lab.directory)
+        (datetime.fromtimestamp(entry.at).strftime("%H:%M:%S"), entry.what, entry.message)
+        for entry in timeline.read(lab.directory)
     ]
     cli.echo(render(("TIME", "EVENT", "MESSAGE"), rows), nl=False)
 
@@ -170,24 +170,24 @@ def events(lab: Lab) -> None:
 @cli.argument("name", default="", metavar="[MACHINE]")
 @with_lab
 def ui(lab: Lab, name: str) -> None:
-    """Let this computer's browser open the page of the cluster, until Ctrl-C. Default: the first control plane."""
+    """Open the cluster's web UI to this host's browser, until Ctrl-C. Default: the first control plane."""
     planes = [lab.machine(name)] if name else lab.planes()
     if not planes:
-        raise LabError("no control plane is on: 'ctl lab list' shows the machines, 'ctl lab up' starts a cluster")
+        raise LabError("no control plane is running: 'ctl lab list' shows the machines, 'ctl lab up' starts a cluster")
     address = forming.run(planes[0], "ui", "--no-browser").split()[0]
-    asyncio.run(_show(planes[0], address))
+    asyncio.run(_forward_ui(planes[0], address))
 
 
-async def _show(machine: Machine, address: str) -> None:
+async def _forward_ui(machine: Machine, address: str) -> None:
     port = urlsplit(address).port or 0
     async with await forward(machine, port) as server:
         cli.echo(address.replace(f":{port}/", f":{server.sockets[0].getsockname()[1]}/"))
-        cli.echo("Open it within a minute. It works once. Ctrl-C ends it.")
+        cli.echo("Open the link within a minute; it works only once. Press Ctrl-C to stop.")
         await server.serve_forever()
 
 
 lab = cli.Group(
-    "Machines on this computer, to see what a cluster does when links and machines fail.",
+    "Simulate machines on this host, to see how a cluster handles link and machine failures.",
     {
         "up": up,
         "down": down,

@@ -1,4 +1,4 @@
-"""Lets this computer's browser reach what listens on a machine's loopback address, as the page of ``ctl ui`` does."""
+"""Forwards a port of the host to a machine's loopback address, so that a browser can reach the web UI."""
 
 import asyncio
 import socket
@@ -10,19 +10,19 @@ CHUNK = 1 << 16
 
 
 async def forward(machine: Machine, port: int) -> asyncio.Server:
-    """Listen on the same port here, or on another if it is taken, and pass connections on to the machine."""
+    """Listen on the same port on the host, or on another if it is in use, and forward connections to the machine."""
 
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         inside = machine.socket(socket.SOCK_STREAM)
         inside.setblocking(False)
         try:
             await asyncio.get_running_loop().sock_connect(inside, ("127.0.0.1", port))
-        except OSError:  # nobody listens there any more
+        except OSError:  # nothing is listening there any more
             inside.close()
             writer.close()
             return
-        answers, requests = await asyncio.open_connection(sock=inside)
-        await asyncio.gather(_pass(reader, requests), _pass(answers, writer))
+        responses, requests = await asyncio.open_connection(sock=inside)
+        await asyncio.gather(_copy(reader, requests), _copy(responses, writer))
 
     try:
         return await asyncio.start_server(serve, "127.0.0.1", port)
@@ -30,7 +30,7 @@ async def forward(machine: Machine, port: int) -> asyncio.Server:
         return await asyncio.start_server(serve, "127.0.0.1", 0)
 
 
-async def _pass(source: asyncio.StreamReader, target: asyncio.StreamWriter) -> None:
+async def _copy(source: asyncio.StreamReader, target: asyncio.StreamWriter) -> None:
     """Copy until one side closes the connection."""
     with suppress(OSError):
         while data := await source.read(CHUNK):

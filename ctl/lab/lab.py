@@ -1,7 +1,7 @@
-"""The machines of a lab, and what one can do to them.
+"""The machines of a lab, and the operations on them.
 
-All is in one directory, so that a later command finds them: a directory for each machine, the state of the lab, and the
-time line.
+All state is in one directory, so that later commands can find it: a directory for each machine, the state of the lab,
+and the timeline.
 """
 
 import fcntl
@@ -38,7 +38,7 @@ NETWORKS = [f"198.18.{number}" for number in range(256)]
 """The links: a range for benchmarks (RFC 2544), which is routed nowhere."""
 SWITCH = "switch"
 SWITCH_HOST, COMPUTER_HOST, FIRST_HOST = 1, 2, 10
-"""The last number of the switch's address, of this computer's, and of the first machine's."""
+"""The last octet of the addresses of the switch, the host and the first machine."""
 
 
 @dataclass
@@ -47,7 +47,7 @@ class State:
 
     network: str
     device: str = ""
-    """This computer's device on the link; empty if it has none."""
+    """The host's interface on the link; empty if it has none."""
     processes: dict[str, list[int]] = field(default_factory=dict)
     """The first process of each machine and of the switch: its pid and start time."""
     paused: list[str] = field(default_factory=list)
@@ -57,14 +57,14 @@ class State:
 class Lab:
     """The lab in ``directory``.
 
-    ``is_linked``: this computer is on the link, too, so that it reaches the machines and their services.
-    ``tells``: the cluster on the machines gets an event for each entry of the time line.
+    ``is_linked``: the host is also on the link, so that it can reach the machines and their services.
+    ``tells``: the cluster on the machines gets an event for each entry of the timeline.
     """
 
     def __init__(self, directory: Path, is_linked: bool = True, tells: bool = True) -> None:
         self.directory, self._is_linked, self._tells = directory, is_linked, tells
 
-    # -- looking -------------------------------------------------------------------------------------------------
+    # -- queries -------------------------------------------------------------------------------------------------
 
     @property
     def exists(self) -> bool:
@@ -83,7 +83,7 @@ class Lab:
         return "Paused" if name in self._read().paused else "On"
 
     def cuts(self) -> set[Cut]:
-        """The directions in which packets are lost: sender and receiver."""
+        """The directions in which packets are dropped: sender and receiver."""
         return {(sender, receiver) for sender, receiver in self._read().cuts}
 
     def machine(self, name: str) -> Machine:
@@ -93,7 +93,7 @@ class Lab:
         if status == "Off":
             raise LabError(f"machine {name} is off: 'ctl lab start {name}' starts it")
         if status == "Paused":
-            raise LabError(f"machine {name} is paused: 'ctl lab resume {name}' lets it go on")
+            raise LabError(f"machine {name} is paused: 'ctl lab resume {name}' resumes it")
         return self.machines()[name]
 
     def running(self) -> list[Machine]:
@@ -106,7 +106,7 @@ class Lab:
 
     @property
     def switch(self) -> Machine:
-        """The switch, from which commands reach all machines. It is in no cluster."""
+        """The switch, from which commands reach all machines. It is not part of a cluster."""
         return self._machine(self._read(), SWITCH)
 
     @property
@@ -114,12 +114,12 @@ class Lab:
         """The link's addresses."""
         return f"{self._read().network}.0/24"
 
-    # -- changing ------------------------------------------------------------------------------------------------
+    # -- operations ----------------------------------------------------------------------------------------------
 
     def start(self, count: int) -> list[str]:
-        """Let there be ``count`` machines, named a, b, c and so on, and start those that are off. Returns their names.
+        """Ensure that ``count`` machines, named a, b, c and so on, are running. Returns the names of those started.
 
-        Raises LabError, and leaves no lab that was not there before.
+        Raises LabError. A lab that this call created is removed on failure.
         """
         if os.geteuid() != 0:
             raise LabError("machines need root: run this program with sudo, or as 'ctl enter PROGRAM'")
@@ -129,9 +129,9 @@ class Lab:
             raise LabError(f"a lab needs {' and '.join(missing)}: install the package util-linux")
         is_new = not self.exists
         if is_new and self.directory.is_dir() and any(self.directory.iterdir()):
-            raise LabError(f"{self.directory} is for the lab, but there is something else in it: move that away first")
+            raise LabError(f"the lab's directory {self.directory} contains other files: move them away first")
         try:
-            with self._changed() as state:
+            with self._edit_state() as state:
                 if SWITCH not in state.processes or not self._machine(state, SWITCH).is_on:
                     self._start_switch(state)
                 names = sorted({*string.ascii_lowercase[:count], *state.processes} - {SWITCH})
@@ -143,92 +143,92 @@ class Lab:
                 self.remove()
             raise
         for name in off:
-            self._tell(timeline.STARTED, name, f"machine {name} was started")
+            self._record(timeline.STARTED, name, f"machine {name} was started")
         return off
 
     def cut(self, name: str, *others: str, one_way: bool = False) -> str:
-        """Lose all packets between a machine and ``others``, by default all others. ``one_way``: only those it sends.
+        """Drop all packets between a machine and ``others``, by default all others. ``one_way``: only those it sends.
 
-        Returns what happened, in a sentence. Raises LabError.
+        Returns a message for the user. Raises LabError.
         """
         others = self._others(name, others)
-        with self._changed() as state:
+        with self._edit_state() as state:
             lost = [[name, other] for other in others]
             lost += [] if one_way else [[other, name] for other in others]
             state.cuts += [cut for cut in lost if cut not in state.cuts]
-            self._lose(state)
-        there = listed(others, MACHINES_MAX)
-        message = f"nothing that {name} sends reaches {there}" if one_way else f"{name} is cut off from {there}"
-        return self._tell(timeline.CUT, name, message)
+            self._apply_cuts(state)
+        receivers = listed(others, MACHINES_MAX)
+        message = f"nothing that {name} sends reaches {receivers}" if one_way else f"{name} is cut off from {receivers}"
+        return self._record(timeline.CUT, name, message)
 
     def heal(self, *names: str) -> str:
-        """Mend all cuts; those of one machine; or those between the first machine and others. Raises LabError."""
+        """Remove all cuts; those of one machine; or those between the first machine and others. Raises LabError."""
         self._check(names)
         first, others = names[:1], names[1:]
-        with self._changed() as state:
-            mended = [
+        with self._edit_state() as state:
+            healed = [
                 cut
                 for cut in state.cuts
                 if not first or (first[0] in cut and (not others or any(other in cut for other in others)))
             ]
-            state.cuts = [cut for cut in state.cuts if cut not in mended]
-            self._lose(state)
-        if not mended:
+            state.cuts = [cut for cut in state.cuts if cut not in healed]
+            self._apply_cuts(state)
+        if not healed:
             return "no link is cut" + (f" there: {self.described()}" if state.cuts else "")
         between = f"{first[0]} and {listed(others, MACHINES_MAX)} reach each other again" if others else ""
         message = between or (
             f"{first[0]} reaches all others again" if first else "all machines reach each other again"
         )
-        return self._tell(timeline.HEALED, first[0] if first else mended[0][0], message)
+        return self._record(timeline.HEALED, first[0] if first else healed[0][0], message)
 
     def kill(self, name: str) -> str:
-        """Pull the plug of a machine: it is silent at once, also to its peers. Raises LabError."""
+        """Power off a machine: it stops responding immediately, without notifying its peers. Raises LabError."""
         self._check([name])
-        with self._changed() as state:
+        with self._edit_state() as state:
             machine = self._machine(state, name)
             if not machine.is_on:
-                return f"machine {name} is off already"
-            switch.unplug(self._machine(state, SWITCH), name)  # first, as the kernel closes its connections
+                return f"machine {name} is already off"
+            switch.unplug(self._machine(state, SWITCH), name)  # first, because the kernel closes its connections
             machine.end()
-            state.paused = [each for each in state.paused if each != name]
-        return self._tell(timeline.KILLED, name, f"machine {name} was killed")
+            state.paused = [paused for paused in state.paused if paused != name]
+        return self._record(timeline.KILLED, name, f"machine {name} was killed")
 
     def pause(self, name: str) -> str:
         """Stop all processes of a machine, as if it hangs: connections stay open. Raises LabError."""
         if self.status_of(name) == "Paused":
-            return f"machine {name} is paused already"
+            return f"machine {name} is already paused"
         machine = self.machine(name)
-        with self._changed() as state:
+        with self._edit_state() as state:
             machine.signal("STOP")
             state.paused.append(name)
-        return self._tell(timeline.PAUSED, name, f"machine {name} was paused")
+        return self._record(timeline.PAUSED, name, f"machine {name} was paused")
 
     def resume(self, name: str) -> str:
-        """Let a paused machine go on. Raises LabError."""
+        """Resume a paused machine. Raises LabError."""
         if self.status_of(name) == "On":
             return f"machine {name} is not paused"
         if self.status_of(name) == "Off":
-            self.machine(name)  # says what to do
-        with self._changed() as state:
+            self.machine(name)  # raises an error with the remedy
+        with self._edit_state() as state:
             self._machine(state, name).signal("CONT")
             state.paused.remove(name)
-        return self._tell(timeline.RESUMED, name, f"machine {name} goes on")
+        return self._record(timeline.RESUMED, name, f"machine {name} was resumed")
 
     def revive(self, name: str) -> str:
         """Start a machine that was killed, with the files that it had. Its cluster is not started. Raises LabError."""
         if self.status_of(name) == "Paused":
-            self.machine(name)  # says what to do
+            self.machine(name)  # raises an error with the remedy
         if self.status_of(name) == "On":
-            return f"machine {name} is on already"
-        with self._changed() as state:
+            return f"machine {name} is already on"
+        with self._edit_state() as state:
             self._boot(state, name)
-        return self._tell(timeline.STARTED, name, f"machine {name} was started")
+        return self._record(timeline.STARTED, name, f"machine {name} was started")
 
     def remove(self) -> None:
-        """End all machines, and remove their files. Raises Leftovers."""
+        """Stop all machines, and remove their files. Raises Leftovers."""
         left = []
         if self.exists:
-            with self._changed() as state:
+            with self._edit_state() as state:
                 for name in reversed(state.processes):
                     try:
                         self._machine(state, name).end()
@@ -237,10 +237,14 @@ class Lab:
         if left := [*left, *(f"mount {point}" for point in sweep.mounts_below(Layout(self.directory)))]:
             raise Leftovers(left)
         names = (*string.ascii_lowercase[:MACHINES_MAX], SWITCH)
-        ours = [*(self.directory / name for name in (*names, "told")), timeline.path_of(self.directory), self._file]
-        for path in (*ours, self.directory / "lock") if self.exists else ():
+        own_paths = [
+            *(self.directory / name for name in (*names, "told")),
+            timeline.path_of(self.directory),
+            self._file,
+        ]
+        for path in (*own_paths, self.directory / "lock") if self.exists else ():
             remove_tree(path)
-        with suppress(OSError):  # it has files of the user's
+        with suppress(OSError):  # it contains the user's files
             self.directory.rmdir()
 
     # -- details -------------------------------------------------------------------------------------------------
@@ -251,7 +255,7 @@ class Lab:
         return self.status(name)
 
     def described(self) -> str:
-        """The cuts in words."""
+        """The cuts as text."""
         return ", ".join(f"{sender} to {receiver}" for sender, receiver in sorted(self.cuts()))
 
     @property
@@ -265,8 +269,8 @@ class Lab:
             raise LabError("there is no lab: 'ctl lab up' starts one") from None
 
     @contextmanager
-    def _changed(self) -> Iterator[State]:
-        """Read the state and store it again, also after a failure, which may have changed a part. One at a time."""
+    def _edit_state(self) -> Iterator[State]:
+        """Lock and read the state, and store it again. It is also stored after a failure, which may be partial."""
         try:
             self.directory.mkdir(mode=0o755, parents=True, exist_ok=True)
             lock = os.open(self.directory / "lock", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
@@ -296,31 +300,31 @@ class Lab:
         switch.plug(self._machine(state, SWITCH), machine)
 
     def _start_switch(self, state: State) -> None:
-        """Start the switch, connect the machines that run, and this computer."""
+        """Start the switch, and connect the running machines and the host."""
         with free_network() if self._is_linked and not state.device else nullcontext(state.network) as state.network:
             process = boot(SWITCH, _address(state, SWITCH), self.directory / SWITCH).process
             state.processes[SWITCH] = [process.pid, process.started_ticks]
-            here = self._machine(state, SWITCH)
-            switch.set_up(here)
+            switch_machine = self._machine(state, SWITCH)
+            switch.set_up(switch_machine)
             if self._is_linked:
                 state.device = f"knarr-lab{state.network.rpartition('.')[2]}"
-                switch.plug_host(here, state.device, f"{state.network}.{COMPUTER_HOST}")
+                switch.plug_host(switch_machine, state.device, f"{state.network}.{COMPUTER_HOST}")
         for name in state.processes:
             if name != SWITCH and self._is_on(state, name):
-                switch.plug(here, self._machine(state, name))
+                switch.plug(switch_machine, self._machine(state, name))
         if state.cuts:
-            self._lose(state)
+            self._apply_cuts(state)
 
-    def _lose(self, state: State) -> None:
+    def _apply_cuts(self, state: State) -> None:
         switch.lose(self._machine(state, SWITCH), {(sender, receiver) for sender, receiver in state.cuts})
 
     def _others(self, name: str, others: Sequence[str]) -> tuple[str, ...]:
         self._check([name, *others])
         if name in others:
             raise LabError(f"{name} cannot be cut off from itself: name two machines")
-        names = tuple(others) or tuple(each for each in self.machines() if each != name)
+        names = tuple(others) or tuple(other for other in self.machines() if other != name)
         if not names:
-            raise LabError("the lab has one machine only: 'ctl lab up --machines 3' adds others")
+            raise LabError("the lab has only one machine: 'ctl lab up --machines 3' adds others")
         return names
 
     def _check(self, names: Sequence[str]) -> None:
@@ -330,15 +334,15 @@ class Lab:
                 has = "one machine, " if len(known) == 1 else ""
                 raise LabError(f"there is no machine {name}: the lab has {has}{listed(known, MACHINES_MAX)}")
 
-    def _tell(self, what: str, machine: str, message: str) -> str:
-        """Put an entry on the time line, and tell the cluster. Returns the message."""
-        timeline.add(self.directory, Entry(time.time(), what, machine, message))
+    def _record(self, reason: str, machine: str, message: str) -> str:
+        """Add an entry to the timeline, and publish it to the cluster. Returns the message."""
+        timeline.add(self.directory, Entry(time.time(), reason, machine, message))
         self.announce()
         return message
 
     def announce(self) -> None:
-        """Let the cluster on the machines know the time line, if there is one."""
-        if self._tells and (name := announcing.teller([each.name for each in self.planes()], self.cuts())):
+        """Publish the timeline to the cluster on the machines, if there is one."""
+        if self._tells and (name := announcing.teller([plane.name for plane in self.planes()], self.cuts())):
             announcing.send(self.machines()[name], self.directory)
 
 
@@ -356,14 +360,14 @@ def _address(state: State, name: str) -> str:
 
 @contextmanager
 def free_network() -> Iterator[str]:
-    """The first network that this computer has no route to. No other lab takes it during the block, which makes one."""
+    """The first network that the host has no route to. It is reserved during the block, which adds the route."""
     for network in NETWORKS:
-        if (mine := claim_network(f"link {network}")) is not None:
-            with mine:
+        if (reservation := claim_network(f"link {network}")) is not None:
+            with reservation:
                 if not _has_route(network):
                     yield network
                     return
-    raise LabError("this computer has a route to all of 198.18.0.0/16, where a lab's machines would be")
+    raise LabError("no network is free for a lab: this host has routes to all of 198.18.0.0/16")
 
 
 def _has_route(network: str) -> bool:

@@ -1,6 +1,6 @@
-"""One machine: namespaces of this computer (network, mounts, processes, host name), with a state directory of its own.
+"""A simulated machine: a set of namespaces (network, mount, PID, UTS) with its own state directory.
 
-It shares the kernel, the cgroup tree and the files of this computer. It outlives the process that started it.
+It shares the kernel, the cgroup tree and the files of the host. It outlives the process that started it.
 """
 
 import os
@@ -37,22 +37,22 @@ echo started
 exec </dev/null >/dev/null 2>&1
 while :; do sleep 1000000 & wait; done
 """
-"""The first process. While it waits for its own child, the shell also reaps those that others have left.
+"""The machine's init process. While it waits for its own child, the shell also reaps orphans.
 
 Only this machine's clusters are in its table of networks (``ctl.local.state.reservations``).
 """
 LAUNCH = '"$@" & echo $!'
-"""Starts it as nobody's child, so that no process must reap it."""
+"""Starts the machine as an orphan, so that the caller does not have to reap it."""
 RUN = '"$@"; exit $?'
-"""Runs a command in the namespaces that its shell has entered. The shell itself stays outside the one for processes, so
-that a paused machine does not stop it. nsenter would stop with its child, and not go on with it."""
+"""Runs a command in the namespaces that its shell has entered. The shell itself stays outside the PID namespace, so
+that pausing the machine does not stop it. nsenter would stop with its child, and not resume with it."""
 KINDS = ("--net", "--mount", "--uts", "--pid")
 END_S = 10.0
 
 
 @dataclass(frozen=True)
 class Machine:
-    """``process`` is the first one inside. When it ends, the kernel ends all others, and removes the namespaces."""
+    """``process`` is the init process. When it exits, the kernel kills all others and removes the namespaces."""
 
     name: str
     address: str
@@ -61,32 +61,32 @@ class Machine:
 
     @property
     def state_dir(self) -> Path:
-        """The state directory of ``ctl`` commands there."""
+        """The state directory of ``ctl`` commands on the machine."""
         return self.directory / "state"
 
     @property
     def layout(self) -> Layout:
-        """Its files."""
+        """The paths of the machine's cluster."""
         return Layout(self.state_dir)
 
     @property
     def is_on(self) -> bool:
-        """Whether it runs, or is paused."""
+        """Whether the machine is running or paused."""
         return self.process.alive()
 
     def words(self, *command: str) -> list[str]:
-        """The command line that runs ``command`` there."""
+        """The command line that runs ``command`` on the machine."""
         enter = ["nsenter", *KINDS, "--no-fork", "-t", str(self.process.pid), f"--wdns={Path.cwd()}"]
         return [*enter, "sh", "-c", RUN, "sh", *command]
 
     def environment(self) -> Mapping[str, str]:
-        """The environment for commands there: ``ctl`` and ``kubectl`` use that machine's cluster."""
-        ours = {key: value for key, value in os.environ.items() if not key.startswith(("SUDO_", *RUNTIME_CHOICES))}
+        """The environment for commands on the machine: ``ctl`` and ``kubectl`` use its cluster."""
+        inherited = {key: value for key, value in os.environ.items() if not key.startswith(("SUDO_", *RUNTIME_CHOICES))}
         own = {"KNARR_STATE_DIR": str(self.state_dir), "KUBECONFIG": str(self.directory / "kubeconfig")}
-        return {**ours, "PATH": f"{Path(sys.executable).parent}:{os.environ.get('PATH', os.defpath)}", **own}
+        return {**inherited, "PATH": f"{Path(sys.executable).parent}:{os.environ.get('PATH', os.defpath)}", **own}
 
     def start(self, *command: str, stdin: int | None = None) -> "subprocess.Popen[str]":
-        """Start a command there, and do not wait for its end."""
+        """Start a command on the machine without waiting for it."""
         return subprocess.Popen(
             self.words(*command),
             stdin=stdin,
@@ -97,7 +97,7 @@ class Machine:
         )
 
     def run(self, *command: str, stdin: str | None = None, timeout: float = 600) -> "subprocess.CompletedProcess[str]":
-        """Run a command there, and return the finished process, also if it failed."""
+        """Run a command on the machine, and return the finished process, even if it failed."""
         started = self.start(*command, stdin=subprocess.DEVNULL if stdin is None else subprocess.PIPE)
         try:
             output, errors = started.communicate(stdin, timeout=timeout)
@@ -108,7 +108,7 @@ class Machine:
         return subprocess.CompletedProcess(command, started.returncode, output, errors)
 
     def signal(self, name: str) -> None:
-        """Send a signal to all processes there but the first, at once: the kernel lets no fork escape."""
+        """Send a signal to all processes of the machine except init, atomically: no fork escapes it."""
         subprocess.run(self.words("sh", "-c", f"kill -s {name} -- -1"), capture_output=True, check=False, cwd="/")
 
     def network(self) -> AbstractContextManager[int]:
@@ -117,21 +117,21 @@ class Machine:
 
     def socket(self, kind: socket.SocketKind) -> socket.socket:
         """An IPv4 socket of its network, for this process. Only the calling thread enters the network meanwhile."""
-        with self.network() as there, netns.entered(there):
+        with self.network() as namespace, netns.entered(namespace):
             return socket.socket(socket.AF_INET, kind)
 
     def end(self) -> None:
-        """End every process there at once, and remove what stays in the kernel. Raises LabError if something does."""
+        """Kill every process of the machine, and remove its cgroups. Raises LabError if anything remains."""
         with suppress(ProcessLookupError):
-            end = compat.pidfd_open(self.process.pid)
+            pidfd = compat.pidfd_open(self.process.pid)
             try:
                 if self.process.alive():  # checked after pidfd_open, which keeps the pid from being reused
-                    compat.pidfd_send_signal(end, signal.SIGKILL)
-                    select.select([end], [], [], END_S)
+                    compat.pidfd_send_signal(pidfd, signal.SIGKILL)
+                    select.select([pidfd], [], [], END_S)
             finally:
-                os.close(end)
+                os.close(pidfd)
         if self.is_on:
-            raise LabError(f"machine {self.name} does not end: see process {self.process.pid}")
+            raise LabError(f"machine {self.name} did not stop: see process {self.process.pid}")
         _remove_cgroups(self.layout)
 
 
@@ -139,11 +139,22 @@ def boot(name: str, address: str, directory: Path) -> Machine:
     """Start a machine. Raises LabError."""
     directory.mkdir(parents=True, exist_ok=True)
     namespaces = (*KINDS, "--fork", "--mount-proc", "--kill-child")
-    first = ["unshare", *namespaces, "sh", "-euc", BOOT, "machine", name, str(directory), sys.executable, str(TABLE)]
+    init_argv = [
+        "unshare",
+        *namespaces,
+        "sh",
+        "-euc",
+        BOOT,
+        "machine",
+        name,
+        str(directory),
+        sys.executable,
+        str(TABLE),
+    ]
     log = directory / "boot.log"
     with log.open("wb") as errors:
         launcher = subprocess.Popen(
-            ["sh", "-c", LAUNCH, "boot", *first],
+            ["sh", "-c", LAUNCH, "boot", *init_argv],
             stdin=subprocess.DEVNULL,
             stdout=subprocess.PIPE,
             stderr=errors,
@@ -155,24 +166,24 @@ def boot(name: str, address: str, directory: Path) -> Machine:
         lines = {output.readline().strip(), output.readline().strip()}
     launcher.wait()
     if b"started" not in lines:
-        raise LabError(f"machine {name} does not start: {log.read_text().strip() or 'see ' + str(log)}")
-    (parent,) = (int(each) for each in lines if each != b"started")
+        raise LabError(f"machine {name} failed to start: {log.read_text().strip() or 'see ' + str(log)}")
+    (parent,) = (int(line) for line in lines if line != b"started")
     (child,) = Path(f"/proc/{parent}/task/{parent}/children").read_text().split()
     process = identify(int(child))
-    assert process is not None, "it has just said that it runs"
+    assert process is not None, "it has just reported that it started"
     return Machine(name, address, directory, process)
 
 
 def _remove_cgroups(layout: Layout) -> None:
-    """Remove the cgroups of its pods. The kernel may need a moment to let go of the processes."""
+    """Remove the cgroups of a machine's pods. The kernel may need a moment to release the processes."""
     try:
-        everyone = [node.files(layout) for node in nodes(read_settings(layout))]
+        node_layouts = [node.files(layout) for node in nodes(read_settings(layout))]
     except LabError:  # it had no cluster
         return
-    end = time.monotonic() + END_S
-    for files in everyone:
+    deadline = time.monotonic() + END_S
+    for files in node_layouts:
         while sweep.has_pod_cgroups(files):
             sweep.remove_pod_cgroups(files)
-            if time.monotonic() > end:
+            if time.monotonic() > deadline:
                 raise LabError(f"cgroup {files.cgroup_root} cannot be removed")
             time.sleep(0.02)

@@ -16,20 +16,21 @@ _claimed: dict[int, socket.socket] = {}
 def free_offset(layout: Layout, offsets: Iterable[int]) -> int:
     """The first of ``offsets`` with which every port is free.
 
-    Reserve it until ``give_back`` or the end of this process. Otherwise another cluster that starts now would find the
-    same ports free, because no component listens yet. Raises AddressTaken or LabError if there is none.
+    The offset is reserved until ``release_offset`` or until this process exits. Otherwise a cluster that starts at the
+    same time would find the same ports free, because no component is listening yet. Raises AddressTaken or LabError if
+    there is no free offset.
     """
     failure: LabError | None = None
     for offset in offsets:
-        if (mine := claim(f"port offset {offset}")) is None:
+        if (reservation := claim(f"port offset {offset}")) is None:
             continue
         try:
             check_ports(components(layout, Settings("probe", node_address(), offset, rest=True)))
         except AddressTaken as err:
-            mine.close()
+            reservation.close()
             failure = failure or err
         else:
-            _claimed[offset] = mine
+            _claimed[offset] = reservation
             return offset
     raise failure or LabError("every port offset is taken by clusters that are starting: try again")
 

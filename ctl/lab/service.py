@@ -1,4 +1,4 @@
-"""Units of systemd that older versions have installed run ``python -m ctl.lab.service``."""
+"""Compatibility entry point: systemd units installed by older versions run ``python -m ctl.lab.service``."""
 
 import runpy
 

@@ -1,4 +1,4 @@
-"""The link between machines: a switch in a namespace of its own, which can lose what one machine sends another."""
+"""The link between machines: a switch in its own namespace, which can drop packets from one machine to another."""
 
 import os
 from collections.abc import Collection
@@ -18,7 +18,7 @@ Cut = tuple[str, str]
 
 
 def set_up(switch: Machine) -> None:
-    """Make the bridge, which has the switch's own address, too."""
+    """Create the bridge, and assign the switch's address to it."""
     address = IPv4Interface(f"{switch.address}/24")
     with switch.network() as namespace, links.inside(namespace) as kernel:
         kernel.request(
@@ -28,45 +28,45 @@ def set_up(switch: Machine) -> None:
 
 
 def plug(switch: Machine, machine: Machine) -> None:
-    """Connect a machine: ``eth0`` there, and a port with its name on the switch."""
-    with switch.network() as here, machine.network() as there, links.inside(there) as kernel:
+    """Connect a machine: ``eth0`` in the machine, and a port with its name on the switch."""
+    with switch.network() as switch_ns, machine.network() as machine_ns, links.inside(machine_ns) as kernel:
         unplug(switch, machine.name)  # the kernel may still have the port of one that was killed
-        _connect(here, there, f"to-{machine.name}", "eth0", IPv4Interface(f"{machine.address}/24"))
+        _connect(switch_ns, machine_ns, f"to-{machine.name}", "eth0", IPv4Interface(f"{machine.address}/24"))
         kernel.request(links.set_link_up(links.LOOPBACK_INDEX), links.add_route(IPv4Address(switch.address)))
 
 
 def plug_host(switch: Machine, device: str, address: str) -> None:
-    """Connect this computer, which gets ``device`` with ``address``."""
-    home = os.open("/proc/thread-self/ns/net", os.O_RDONLY | os.O_CLOEXEC)
+    """Connect the host, which gets ``device`` with ``address``."""
+    host_ns = os.open("/proc/thread-self/ns/net", os.O_RDONLY | os.O_CLOEXEC)
     try:
-        with switch.network() as here:
-            _connect(here, home, HOST_PORT, device, IPv4Interface(f"{address}/24"))
+        with switch.network() as switch_ns:
+            _connect(switch_ns, host_ns, HOST_PORT, device, IPv4Interface(f"{address}/24"))
     finally:
-        os.close(home)
+        os.close(host_ns)
 
 
 def unplug(switch: Machine, name: str) -> None:
-    """Pull the cable of a machine, if there is one."""
-    with switch.network() as here, links.inside(here) as kernel, suppress(NetlinkError):
+    """Disconnect a machine, if it is connected."""
+    with switch.network() as switch_ns, links.inside(switch_ns) as kernel, suppress(NetlinkError):
         kernel.request(links.delete_link(f"to-{name}"))
 
 
 def lose(switch: Machine, cuts: Collection[Cut]) -> None:
-    """Lose all packets from the first to the second machine of each cut, and no others. Nobody is told."""
-    with switch.network() as here, links.inside(here, NETLINK_NETFILTER) as kernel:
+    """Silently drop all packets from the first to the second machine of each cut, and no others."""
+    with switch.network() as switch_ns, links.inside(switch_ns, NETLINK_NETFILTER) as kernel:
         kernel.request(*nft.transaction(rules(cuts)))
 
 
 def rules(cuts: Collection[Cut]) -> list[Request]:
     """The packet filter of the switch. Pure.
 
-    If only one direction is cut, ARP passes. Otherwise the other direction would end, too: nobody would answer who has
-    an address.
+    If only one direction is cut, ARP passes. Otherwise the other direction would also fail, because ARP requests
+    would get no reply.
     """
     family = nft.NFPROTO_BRIDGE
     fresh = [nft.add_table(TABLE, family), nft.delete_table(TABLE, family=family), nft.add_table(TABLE, family)]
     chain = nft.add_base_chain(TABLE, "forward", "filter", nft.FORWARD, 0, family)
-    lost = [
+    drops = [
         [
             *nft.match_device("in", f"to-{sender}"),
             *nft.match_device("out", f"to-{receiver}"),
@@ -75,13 +75,13 @@ def rules(cuts: Collection[Cut]) -> list[Request]:
         ]
         for sender, receiver in sorted(cuts)
     ]
-    return [*fresh, chain, *(nft.insert_rule(family, TABLE, "forward", rule) for rule in lost)]
+    return [*fresh, chain, *(nft.insert_rule(family, TABLE, "forward", rule) for rule in drops)]
 
 
-def _connect(here: int, there: int, port: str, device: str, address: IPv4Interface) -> None:
-    """Connect a port of the switch's namespace ``here`` with a device of the namespace ``there``."""
-    with links.inside(here) as kernel, links.inside(there) as other:
-        veth = links.add_veth(port, _index(kernel, BRIDGE), MTU, device, _hardware_address(address, 6), there)
+def _connect(switch_ns: int, peer_ns: int, port: str, device: str, address: IPv4Interface) -> None:
+    """Connect a port in the namespace ``switch_ns`` to a device in the namespace ``peer_ns``."""
+    with links.inside(switch_ns) as kernel, links.inside(peer_ns) as other:
+        veth = links.add_veth(port, _index(kernel, BRIDGE), MTU, device, _hardware_address(address, 6), peer_ns)
         kernel.request(veth)
         kernel.request(links.set_link_up(port))
         index = _index(other, device)
@@ -94,5 +94,5 @@ def _index(kernel: Netlink, device: str) -> int:
 
 
 def _hardware_address(address: IPv4Interface, kind: int) -> bytes:
-    """A hardware address that is made locally, from the IP address."""
+    """A locally administered MAC address, derived from the IP address."""
     return bytes([kind, 0]) + address.ip.packed

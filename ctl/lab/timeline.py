@@ -23,12 +23,12 @@ class Entry:
 
 
 def path_of(directory: Path) -> Path:
-    """The file with the time line of the lab in ``directory``."""
+    """The file with the timeline of the lab in ``directory``."""
     return directory / "events.jsonl"
 
 
 def add(directory: Path, entry: Entry) -> None:
-    """Append an entry to the time line of the lab in ``directory``."""
+    """Append an entry to the timeline of the lab in ``directory``."""
     with path_of(directory).open("a") as file:
         file.write(json.dumps(asdict(entry)) + "\n")
 

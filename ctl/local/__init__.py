@@ -1,1 +1,1 @@
-"""The cluster on this machine: ``ctl up``, ``down``, ``status``, ``join`` and the like, a file each."""
+"""The cluster on this host: ``ctl up``, ``down``, ``status``, ``join`` and so on, with one module per command."""

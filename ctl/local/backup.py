@@ -1,7 +1,7 @@
-"""``ctl backup``: a whole cluster in one file, and a new cluster from it.
+"""``ctl backup``: saves a whole cluster to one file, and restores a new cluster from it.
 
-The file is a tar archive: ``backup.json`` (who made it, and the settings), ``pki/`` (the keys) and ``store`` (a copy of
-the store). Images, volumes and logs are not in it.
+The file is a tar archive: ``backup.json`` (version, time and settings), ``pki/`` (the keys) and ``store`` (a snapshot
+of the store). Images, volumes and logs are not included.
 """
 
 import asyncio
@@ -45,13 +45,13 @@ ABOUT, KEYS, STORE = "backup.json", "pki/", "store"
 def create(context: Context, file: Path | None) -> None:
     """Write all objects, keys and settings of the running cluster to FILE. Keep it safe: it contains every secret.
 
-    Without FILE it goes to the folder 'backups' of the state directory, which keeps the last ten. Each control plane
-    does this by itself twice a day.
+    Without FILE, the backup is written to 'backups' in the state directory, which keeps the last ten. Each control
+    plane does this automatically twice a day.
     """
     layout = context.layout
     settings = read_settings(layout)
     if settings.joined:
-        raise LabError("this machine has no copy of the store: run 'ctl backup create' on a control plane")
+        raise LabError("this host has no copy of the store: run 'ctl backup create' on a control plane")
     if file is not None:
         return _write(context, settings, file)
     try:
@@ -77,7 +77,7 @@ def _write(context: Context, settings: Settings, file: Path) -> None:
 
 
 def _save_objects(layout: Layout, settings: Settings, file: Path, scratch: Path) -> None:
-    """Write the cluster's objects in etcd to a file like that of a store of our own. Raises LabError, OSError."""
+    """Write the cluster's objects in etcd to a snapshot of the built-in store's format. Raises LabError, OSError."""
     from ctl.local.etcd.copies import read_objects
     from raftstore.snapshot import write
 
@@ -86,9 +86,14 @@ def _save_objects(layout: Layout, settings: Settings, file: Path, scratch: Path)
 
 
 def _pack(file: Path, layout: Layout, settings: Settings, snapshot: Path) -> None:
-    kept = meant_for(BACKUPS, asdict(settings))
-    about = {"format": FORMAT, "version": version("knarr"), "made": format_seconds(int(time.time())), "settings": kept}
-    parts = {ABOUT: json.dumps(about, indent=2).encode()}
+    saved = meant_for(BACKUPS, asdict(settings))
+    metadata = {
+        "format": FORMAT,
+        "version": version("knarr"),
+        "made": format_seconds(int(time.time())),
+        "settings": saved,
+    }
+    parts = {ABOUT: json.dumps(metadata, indent=2).encode()}
     parts |= {KEYS + name: content for name, content in read_files(layout, CAS).items()}
     with os.fdopen(os.open(file, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "wb") as target:
         with tarfile.open(fileobj=target, mode="w") as archive:
@@ -103,19 +108,19 @@ def _pack(file: Path, layout: Layout, settings: Settings, snapshot: Path) -> Non
 
 @cli.command()
 @cli.argument("file", type=cli.PATH)
-@flag("node_ip", help="Address of this machine; default that of its default route.")
+@flag("node_ip", help="Address of this host; defaults to that of its default route.")
 @flag("port_offset", default=0, help="Add N to every port.")
 @etcd.options
 @as_root("ctl backup restore", begins=True)
 def restore(
-    context: Context, file: Path, node_ip: str | None, port_offset: int, store: str | None, **asked: Any
+    context: Context, file: Path, node_ip: str | None, port_offset: int, store: str | None, **requested: Any
 ) -> None:
-    """Begin a cluster with the objects, keys and settings in FILE. 'ctl up' starts it.
+    """Restore a cluster from the objects, keys and settings in FILE. 'ctl up' starts it.
 
-    This machine takes the place of the one that made FILE. Others join it again. With --store-endpoints, the objects go
-    to an etcd cluster, wherever they were before.
+    This host replaces the one that created FILE. The other hosts must join again. With --store-endpoints, the objects
+    are written to an etcd cluster, regardless of where they were stored before.
     """
-    files = etcd.taken_out(asked)
+    files = etcd.taken_out(requested)
     layout = context.layout
     with exclusive(layout):
         if layout.settings.exists():
@@ -124,53 +129,57 @@ def restore(
                 "--state-dir, or copy the volumes and backups that you need out of it, and run 'ctl down --purge'"
             )
         with tempfile.TemporaryDirectory(prefix=SCRATCH_PREFIX, dir=layout.state_dir) as scratch:
-            about = unpack(file, Path(scratch))
-            settings = settings_of(about, node_ip or node_address(), port_offset)
-            settings = check(replace(settings, store=store or "", store_prefix=asked["store_prefix"] or ""))
+            metadata = unpack(file, Path(scratch))
+            settings = settings_of(metadata, node_ip or node_address(), port_offset)
+            settings = check(replace(settings, store=store or "", store_prefix=requested["store_prefix"] or ""))
             try:
-                _begin(layout, settings, Path(scratch), files)
+                _populate_state_dir(layout, settings, Path(scratch), files)
             except BaseException:
                 for path in (layout.pki, layout.state_dir / "store"):
                     shutil.rmtree(path, ignore_errors=True)
                 raise
-    cli.echo(f"restored the cluster as of {about['made']}: 'ctl up' starts it, with the node {settings.node_name}")
+    cli.echo(f"restored the cluster as of {metadata['made']}: 'ctl up' starts it, with the node {settings.node_name}")
 
 
 def unpack(file: Path, scratch: Path) -> dict[str, Any]:
-    """Unpack a backup into an empty directory, and return what it says of itself. Raises LabError."""
+    """Unpack a backup into an empty directory, and return its metadata. Raises LabError."""
     try:
         with tarfile.open(file, "r:") as archive:
             archive.extractall(scratch, filter="data")
-        about: dict[str, Any] = json.loads((scratch / ABOUT).read_text())
-        format_number = int(about["format"])
+        metadata: dict[str, Any] = json.loads((scratch / ABOUT).read_text())
+        format_number = int(metadata["format"])
     except FileNotFoundError as err:
         if not file.exists():
             raise LabError(f"there is no file {file}") from err
-        raise LabError(f"{file} is no backup: 'ctl backup create' makes one") from err
+        raise LabError(f"{file} is not a backup: 'ctl backup create' creates one") from err
     except (tarfile.TarError, ValueError, KeyError, TypeError) as err:
-        hint = "'ctl store snapshot restore' reads copies of the store alone"
-        raise LabError(f"{file} is no backup, or a damaged one ({err}): 'ctl backup create' makes one; {hint}") from err
+        hint = "'ctl store snapshot restore' reads store snapshots"
+        raise LabError(
+            f"{file} is not a backup, or is damaged ({err}): 'ctl backup create' creates one; {hint}"
+        ) from err
     except OSError as err:
         raise LabError(f"cannot read {file}: {err.strerror or err}") from err
-    if lost := [name for name in (f"{KEYS}ca.crt", f"{KEYS}ca.key", STORE) if not (scratch / name).is_file()]:
-        raise LabError(f"{file} is a damaged backup, without {' and '.join(lost)}: use another")
+    if missing := [name for name in (f"{KEYS}ca.crt", f"{KEYS}ca.key", STORE) if not (scratch / name).is_file()]:
+        raise LabError(f"{file} is a damaged backup, without {' and '.join(missing)}: use another")
     if format_number > FORMAT:
-        raise LabError(f"{file} was made by knarr {about.get('version')}, which is newer than this one: install that")
-    return about
+        raise LabError(
+            f"{file} was created by knarr {metadata.get('version')}, which is newer than this one: install that version"
+        )
+    return metadata
 
 
-def settings_of(about: Mapping[str, Any], node_ip: str, port_offset: int) -> Settings:
-    """The settings of the restored cluster on this machine. Pure. Raises LabError."""
+def settings_of(metadata: Mapping[str, Any], node_ip: str, port_offset: int) -> Settings:
+    """The settings of the restored cluster on this host. Pure. Raises LabError."""
     try:
-        kept = meant_for(BACKUPS, about["settings"])
-        settings = Settings(**kept, node_ip=node_ip, port_offset=port_offset, restored=True, members="-")
+        saved = meant_for(BACKUPS, metadata["settings"])
+        settings = Settings(**saved, node_ip=node_ip, port_offset=port_offset, restored=True, members="-")
         return check(replace(settings, members=f"{settings.node_name}={settings.store_peer}"))
     except (KeyError, TypeError, AttributeError) as err:
         raise LabError(f"the backup's settings cannot be read ({err})") from err
 
 
-def _begin(layout: Layout, settings: Settings, scratch: Path, files: etcd.Files) -> None:
-    """Fill the state directory. The settings come last: with them, there is a cluster. Raises LabError."""
+def _populate_state_dir(layout: Layout, settings: Settings, scratch: Path, files: etcd.Files) -> None:
+    """Populate the state directory. Settings come last, as they mark that a cluster exists. Raises LabError."""
     from raftstore.errors import StorageError
 
     try:
@@ -190,7 +199,7 @@ def _begin(layout: Layout, settings: Settings, scratch: Path, files: etcd.Files)
 
 
 def begin_store(snapshot: Path, data_dir: Path, settings: Settings) -> None:
-    """Create the files of a store whose only member is this machine's. Raises StorageError, OSError."""
+    """Create the files of a store whose only member is on this host. Raises StorageError, OSError."""
     from raftstore.config import Config
     from raftstore.snapshot import restore as begin
 
@@ -199,13 +208,13 @@ def begin_store(snapshot: Path, data_dir: Path, settings: Settings) -> None:
         name=settings.node_name,
         initial_cluster=settings.members,
         initial_advertise_peer_urls=(settings.store_peer,),
-        initial_cluster_token=os.urandom(8).hex(),  # else members of an earlier restoration would take it for theirs
+        initial_cluster_token=os.urandom(8).hex(),  # so that members of an earlier restore do not mistake it for theirs
     )
     begin(snapshot, member)
 
 
 def _fill_etcd(layout: Layout, settings: Settings, scratch: Path, files: etcd.Files) -> None:
-    """Write the backup's objects to an etcd in which nobody has any. Raises LabError, StorageError."""
+    """Write the backup's objects to an etcd that has none. Raises LabError, StorageError."""
     from ctl.local.etcd.copies import is_copied, write_objects
     from ctl.local.etcd.mark import check as check_etcd
     from raftstore.snapshot import pairs
@@ -218,5 +227,6 @@ def _fill_etcd(layout: Layout, settings: Settings, scratch: Path, files: etcd.Fi
 
 
 backup = cli.Group(
-    "Save a whole cluster in a file, and begin a new one from it.", {each.name: each for each in (create, restore)}
+    "Save a whole cluster to a file, and restore a new one from it.",
+    {command.name: command for command in (create, restore)},
 )

@@ -1,4 +1,4 @@
-"""``ctl down``: stop the cluster of the state directory and leave nothing of it but that directory."""
+"""``ctl down``: stops the cluster, and removes everything except its state directory."""
 
 import asyncio
 import shutil
@@ -30,7 +30,7 @@ STOP_ORDER = ("hollow", "controllers", "scheduler", "proxy", "apiserver", "store
 pods."""
 FORGET_HOLLOW_S = 120.0
 GRACE_S_MAX = 300
-"""The longest grace period of a container, also of one that wants an unlimited one (``--stop-timeout -1``)."""
+"""The longest grace period of a container, even if it requests an unlimited one (``--stop-timeout -1``)."""
 
 
 @cli.command()
@@ -39,10 +39,10 @@ GRACE_S_MAX = 300
 def down(context: Context, purge: bool) -> None:
     """Stop the cluster and remove what it left in the kernel: pods, network, mounts, cgroups, sockets.
 
-    The state directory stays, so that the next 'ctl up' finds every object and image again; --purge removes it, except
-    for files that knarr did not create. Objects in an etcd cluster of yours ('ctl up --store-endpoints') stay there.
-    Containers of 'ctl container' are stopped, and stay with all that they wrote: 'ctl container start' starts them
-    again, and the next 'ctl up' those with a restart policy. --purge removes them and their volumes.
+    The state directory is kept, so that the next 'ctl up' has every object and image; --purge removes it, except for
+    files that knarr did not create. Objects in an external etcd cluster ('ctl up --store-endpoints') are always kept.
+    Containers of 'ctl container' are stopped, and keep their data: 'ctl container start' starts them again, and the
+    next 'ctl up' starts those with a restart policy. --purge removes them and their volumes.
     """
     layout = context.layout
     context.note_other_state_dir()
@@ -53,35 +53,35 @@ def down(context: Context, purge: bool) -> None:
         supervision.interrupt(layout)
         with exclusive(layout):
             stopped = bring_down(layout, cli.echo, keep=not purge)
-    for trouble in kubectl.take_back(layout, is_purged=purge):
-        cli.echo(f"warning: {trouble}", err=True)
+    for warning in kubectl.take_back(layout, is_purged=purge):
+        cli.echo(f"warning: {warning}", err=True)
     if purge and layout.state_dir.exists():
-        kept = _objects_in_etcd(layout)
+        etcd_note = _objects_in_etcd(layout)
         if others := purge_state(layout):
             cli.echo(f"removed knarr's files from {layout.state_dir}{lost}; kept {', '.join(others)}")
         else:
             cli.echo(f"removed {layout.state_dir}{lost}")
-        if kept:
-            cli.echo(kept)
+        if etcd_note:
+            cli.echo(etcd_note)
     elif purge and boot.remove(layout):  # the user has removed the directory by hand
         cli.echo(f"removed {boot.unit_name(layout)}")
     elif not stopped:
         cli.echo(f"nothing is running ({layout.state_dir})")
     else:
-        cli.echo(f"down; the state stays in {layout.state_dir}")
+        cli.echo(f"down; the state is kept in {layout.state_dir}")
 
 
 def _check_purge(layout: Layout) -> None:
-    """Raise LabError if the cluster goes on elsewhere. Its store would wait for this machine's copy."""
+    """Raise LabError if the cluster is still running on other hosts. Its store would wait for this host's member."""
     settings = read_settings(layout)
     if not settings.members:
         return
-    from ctl.local.machines import controlplane  # here: a cluster on one machine needs none of it
+    from ctl.local.machines import controlplane  # imported late: a single-host cluster does not need it
 
     if names := controlplane.others(layout, settings):
         raise LabError(
-            f"the cluster goes on with {' and '.join(names)}: 'ctl leave' takes this machine out of it, and removes "
-            f"the same files"
+            f"the cluster is still running on {' and '.join(names)}: 'ctl leave' removes this host from it, and "
+            f"deletes the same files"
         )
 
 
@@ -89,19 +89,19 @@ def _containers_and_volumes(layout: Layout) -> str:
     """The data that the user loses with the state directory besides the cluster: containers and volumes of ``ctl
     container``."""
     counts = []
-    for folder, kind in ((layout.containers, "container"), (layout.volumes, "volume")):
-        count = len(list(folder.iterdir())) if folder.is_dir() else 0
+    for directory, kind in ((layout.containers, "container"), (layout.volumes, "volume")):
+        count = len(list(directory.iterdir())) if directory.is_dir() else 0
         counts += [f"{count} {kind}{'s' if count > 1 else ''}"] if count else []
     return f", with {' and '.join(counts)} of 'ctl container'" if counts else ""
 
 
 def _objects_in_etcd(layout: Layout) -> str:
-    """The note about objects that are in an etcd cluster of the user's, which no command of ours removes."""
+    """The note about objects in an external etcd cluster, which knarr never removes."""
     if not layout.settings.exists() or not (settings := read_settings(layout)).store:
         return ""
     from ctl.local.etcd.mark import removal
 
-    return f"its objects stay in etcd: '{removal(settings)}' removes them"
+    return f"its objects remain in etcd: '{removal(settings)}' removes them"
 
 
 @dataclass(frozen=True)
@@ -110,7 +110,7 @@ class _Running:
     process: processes.Process
 
 
-def bring_down(layout: Layout, say: Say, keep: bool = True) -> bool:
+def bring_down(layout: Layout, report: Say, keep: bool = True) -> bool:
     """Stop the cluster of ``layout``. ``keep``: stop the containers of ``ctl container``, but do not remove them as
     pods are. Returns whether there was anything to stop. Raises Leftovers, NetworkTaken, LabError."""
     settings = read_settings(layout)
@@ -122,9 +122,9 @@ def bring_down(layout: Layout, say: Say, keep: bool = True) -> bool:
     ]
     if not running and not layout.run.exists() and not any(sweep.leftovers(layout, settings)):
         return False
-    if not running:  # else another cluster's network would be taken for this one's
+    if not running:  # otherwise another cluster's network could be mistaken for this one's
         check_network(runtime(layout, settings, nodes(settings)[0]))
-    asyncio.run(_stop_all(layout, settings, running, say, keep))
+    asyncio.run(_stop_all(layout, settings, running, report, keep))
     _sweep(layout, settings)
     return True
 
@@ -134,49 +134,49 @@ def _sweep(layout: Layout, settings: Settings) -> None:
     docker.unlink(layout)
     sweep.remove_routes(settings)
     filters.remove(settings)
-    everyone = [node.files(layout) for node in nodes(settings)]
-    for files in everyone:
+    node_layouts = [node.files(layout) for node in nodes(settings)]
+    for files in node_layouts:
         sweep.remove_pod_cgroups(files)
         sweep.unmount_volumes(files)
-    for files in everyone:
+    for files in node_layouts:
         if files.run.exists() and not sweep.mounts_below(layout):
             shutil.rmtree(files.run)
     if left := list(sweep.leftovers(layout, settings)):
         raise Leftovers(left)
 
 
-async def _stop_all(layout: Layout, settings: Settings, running: list[_Running], say: Say, keep: bool) -> None:
-    by_name = {each.component.name: each for each in running}
-    everyone = nodes(settings)
-    for name in (*(node.kubelet for node in everyone), *STOP_ORDER):
+async def _stop_all(layout: Layout, settings: Settings, running: list[_Running], report: Say, keep: bool) -> None:
+    by_name = {entry.component.name: entry for entry in running}
+    all_nodes = nodes(settings)
+    for name in (*(node.kubelet for node in all_nodes), *STOP_ORDER):
         if name in by_name:
-            await _stop(by_name[name], say)
+            await _stop(by_name[name], report)
         if name == "hollow" and settings.hollow and "apiserver" in by_name:
             await forget_hollow(layout, settings)
     if settings.runtime and layout.foreign_socket.is_symlink():
         from ctl.local.running.foreign import remove_pods
 
         if count := await remove_pods(layout, settings):
-            say(f"removed {count} pod{'s' if count > 1 else ''} from {settings.runtime}")
-    for node in reversed(everyone):
-        mine = runtime(layout, settings, node)
-        await _remove_pods(layout, node.files(layout), mine, say, keep)
-        if (process := processes.find(mine, layout)) is not None:
-            await _stop(_Running(mine, process), say)
-        await _teardown(layout, mine, say)
+            report(f"removed {count} pod{'s' if count > 1 else ''} from {settings.runtime}")
+    for node in reversed(all_nodes):
+        node_runtime = runtime(layout, settings, node)
+        await _remove_pods(layout, node.files(layout), node_runtime, report, keep)
+        if (process := processes.find(node_runtime, layout)) is not None:
+            await _stop(_Running(node_runtime, process), report)
+        await _teardown(layout, node_runtime, report)
 
 
-async def _stop(each: _Running, say: Say) -> None:
-    drained = await processes.stop(each.process, STOP_GRACE_S)
-    say(f"stopped {each.component.name}" + ("" if drained else " (it did not end by itself and was killed)"))
+async def _stop(running: _Running, report: Say) -> None:
+    drained = await processes.stop(running.process, STOP_GRACE_S)
+    report(f"stopped {running.component.name}" + ("" if drained else " (killed because it did not exit in time)"))
 
 
-async def _remove_pods(layout: Layout, files: Layout, mine: Component, say: Say, keep: bool) -> None:
+async def _remove_pods(layout: Layout, files: Layout, node_runtime: Component, report: Say, keep: bool) -> None:
     """Stop and remove every pod sandbox of a node. ``keep``: only stop those of ``ctl container``. If the runtime was
     killed, start it once more for this."""
     if not (files.run / "cri").exists():
         return
-    await converge(layout, [mine], lambda line: None)
+    await converge(layout, [node_runtime], lambda line: None)
     from cri_runtime.pod.extensions import is_started_again
     from knarr.rpc.serving import open_channel
     from protos.cri import runtime_pb2 as cri
@@ -185,26 +185,26 @@ async def _remove_pods(layout: Layout, files: Layout, mine: Component, say: Say,
     async with open_channel(files.runtime_endpoint) as channel:
         stub = runtime_pb2_grpc.RuntimeServiceStub(channel)
         sandboxes = (await stub.ListPodSandbox(cri.ListPodSandboxRequest())).items
-        if containers := [each for each in sandboxes if is_started_again(each)]:
-            await asyncio.to_thread(_stop_containers, files, say, keep)
-            sandboxes = [each for each in sandboxes if not (keep and each in containers)]
+        if containers := [sandbox for sandbox in sandboxes if is_started_again(sandbox)]:
+            await asyncio.to_thread(_stop_containers, files, report, keep)
+            sandboxes = [sandbox for sandbox in sandboxes if not (keep and sandbox in containers)]
         async with asyncio.TaskGroup() as tasks:
             for sandbox in sandboxes:
                 tasks.create_task(_remove_sandbox(stub, sandbox.id))
     if sandboxes:
-        say(f"removed {len(sandboxes)} pod{'s' if len(sandboxes) > 1 else ''}")
+        report(f"removed {len(sandboxes)} pod{'s' if len(sandboxes) > 1 else ''}")
 
 
-def _stop_containers(files: Layout, say: Say, keep: bool) -> None:
-    """Let the engine stop its containers, at once unless they are kept. If it fails, the teardown kills them."""
+def _stop_containers(files: Layout, report: Say, keep: bool) -> None:
+    """Have the engine stop its containers, immediately unless they are kept. If it fails, the teardown kills them."""
     try:
         engine = Client(str(ensure_engine(files, files.runtime_endpoint)))
         count = engine.post("/knarr/shutdown", t=GRACE_S_MAX if keep else 0)["Containers"]
     except CtlError as err:
-        say(f"cannot stop the containers one by one: {err}")
+        report(f"cannot stop the containers gracefully: {err}")
         return
     if count and keep:
-        say(f"stopped {count} container{'s' if count > 1 else ''}, which 'ctl container start' starts again")
+        report(f"stopped {count} container{'s' if count > 1 else ''}, which 'ctl container start' starts again")
 
 
 async def _remove_sandbox(stub: object, sandbox_id: str) -> None:
@@ -215,10 +215,10 @@ async def _remove_sandbox(stub: object, sandbox_id: str) -> None:
     await stub.RemovePodSandbox(cri.RemovePodSandboxRequest(**request), timeout=TEARDOWN_DEADLINE_S)  # type: ignore[attr-defined]
 
 
-async def _teardown(layout: Layout, mine: Component, say: Say) -> None:
+async def _teardown(layout: Layout, node_runtime: Component, report: Say) -> None:
     """Run the runtime's own clean-up after its pods are gone: bridge, packet filter, cgroups, mounts."""
-    argv = [*mine.argv, "--teardown"]
-    with layout.log(mine.name).open("ab") as log:
+    argv = [*node_runtime.argv, "--teardown"]
+    with layout.log(node_runtime.name).open("ab") as log:
         cleaner = await asyncio.create_subprocess_exec(*argv, stdout=log, stderr=log, cwd="/")
         try:
             async with asyncio.timeout(TEARDOWN_DEADLINE_S):
@@ -228,7 +228,9 @@ async def _teardown(layout: Layout, mine: Component, say: Say) -> None:
                 cleaner.kill()
             code = await cleaner.wait()
     if code:
-        say(f"{mine.name} could not remove everything (exit code {code}): see {layout.log(mine.name)}")
+        report(
+            f"{node_runtime.name} could not remove everything (exit code {code}): see {layout.log(node_runtime.name)}"
+        )
 
 
 def purge_state(layout: Layout) -> list[str]:
@@ -237,22 +239,22 @@ def purge_state(layout: Layout) -> list[str]:
     Raises LabError if it never had a cluster, and Leftovers if something is still mounted there. Nothing is removed
     then.
     """
-    inside = set(layout.state_dir.iterdir())
-    of_entry = {layout.rootless, layout.logs} if layout.rootless in inside else set()
-    if layout.settings not in inside and inside - {layout.lock, layout.upgrade_notes, *of_entry}:
+    entries = set(layout.state_dir.iterdir())
+    rootless_paths = {layout.rootless, layout.logs} if layout.rootless in entries else set()
+    if layout.settings not in entries and entries - {layout.lock, layout.upgrade_notes, *rootless_paths}:
         raise LabError(
-            f"no cluster was ever up in {layout.state_dir}, but there is something in it: nothing was removed; "
+            f"no cluster was ever up in {layout.state_dir}, but it is not empty: nothing was removed; "
             "is this the right --state-dir (or KNARR_STATE_DIR)?"
         )
     if points := sweep.mounts_below(layout):
         raise Leftovers([f"mount {point}" for point in points])
-    for node in nodes(read_settings(layout)) if layout.settings in inside else ():
+    for node in nodes(read_settings(layout)) if layout.settings in entries else ():
         sweep.remove_pod_logs(node.files(layout))  # the directory has the uids of these pods
     boot.remove(layout)
     docker.remove(layout)
-    ours = set(filter(contents.is_ours, layout.state_dir.iterdir()))
+    own_paths = set(filter(contents.is_ours, layout.state_dir.iterdir()))
     last = (layout.settings, layout.rootless)  # so that a failed removal can be repeated
-    for path in (layout.run, *ours.difference(last), *last):
+    for path in (layout.run, *own_paths.difference(last), *last):
         remove_tree(path)
     release(layout.settings)
     if not (others := sorted(path.name for path in layout.state_dir.iterdir())):
@@ -262,7 +264,7 @@ def purge_state(layout: Layout) -> list[str]:
 
 
 async def forget_hollow(layout: Layout, settings: Settings) -> None:
-    """Delete the objects of all hollow nodes. Without an answer they stay, and count as lost the next time."""
+    """Delete the objects of all hollow nodes. If the API server is down they remain, and later count as lost."""
     from control.api.nodes import HOLLOW
     from control.client import Client as ClusterClient
     from control.client import errors

@@ -1,4 +1,4 @@
-"""``ctl join``: make this machine a node of a cluster on other machines, or also one of its control planes."""
+"""``ctl join``: adds this host to an existing cluster, as a node or as a control plane."""
 
 import os
 import time
@@ -36,23 +36,27 @@ from knarr.rpc.tls import default_context
 
 @cli.command()
 @cli.argument("address")
-@cli.option("--token", required=True, metavar="TOKEN", help="Token from 'ctl token create' on the cluster's machine.")
+@cli.option("--token", required=True, metavar="TOKEN", help="Token from 'ctl token create' on a control plane.")
 @cli.option(
     "--ca-hash",
     "--discovery-token-ca-cert-hash",
     "ca_hash",
     required=True,
     metavar="HASH",
-    help="Hash of the cluster's CA, which that command prints, too.",
+    help="Hash of the cluster's CA, also printed by that command.",
 )
 @flag("node_name")
-@flag("node_ip", help="Address of this machine for other machines; default the one from which it reaches ADDRESS.")
-@flag("port_offset", default=0, help="Add N to every port of this machine.")
-@cli.option("--control-plane", is_flag=True, help="Make it a control plane, too, with a copy of the store.")
+@flag("node_ip", help="Address at which other hosts reach this one; defaults to the one from which it reaches ADDRESS.")
+@flag("port_offset", default=0, help="Add N to every port of this host.")
+@cli.option("--control-plane", is_flag=True, help="Join as a control plane, with a copy of the store.")
 @cli.option(
-    "--certificate-key", metavar="KEY", help="Key from 'ctl token create --control-plane', for the cluster's own keys."
+    "--certificate-key",
+    metavar="KEY",
+    help="Key from 'ctl token create --control-plane' that decrypts the cluster's keys.",
 )
-@cli.option("--again", is_flag=True, help="This machine was in the cluster before: keep its volumes and images.")
+@cli.option(
+    "--again", is_flag=True, help="Rejoin a host that was in the cluster before, keeping its volumes and images."
+)
 @kubectl.options
 @as_root("ctl join", begins=True)
 def join(
@@ -69,67 +73,67 @@ def join(
     kubeconfig: bool | None = None,
     keep_context: bool | None = None,
 ) -> None:
-    """Make this machine a node of the cluster at ADDRESS. 'ctl token create' there prints the whole command.
+    """Join this host to the cluster at ADDRESS as a node. 'ctl token create' there prints the whole command.
 
-    A cluster that kubeadm has set up takes this machine, too: run what 'kubeadm token create --print-join-command'
+    To join a cluster that was set up by kubeadm, run the command that 'kubeadm token create --print-join-command'
     prints there, with 'ctl' in place of 'kubeadm'.
 
     With three control planes ('ctl token create --control-plane'), the cluster survives the loss of any one.
 
-    If it fails, nothing is left of it. 'ctl leave' undoes it, 'ctl up' starts the node again after 'ctl down'.
+    A failed join is rolled back. 'ctl leave' undoes a join; 'ctl up' starts the node again after 'ctl down'.
     """
-    began, layout = time.monotonic(), context.layout
+    started, layout = time.monotonic(), context.layout
     before: Settings | None = None
     if layout.settings.exists():
         before = read_settings(layout)
         node_name, port_offset = node_name or before.node_name, port_offset or before.port_offset
     if before and not (again and (before.joined or before.members)):
-        raise LabError(_in_the_way(before))
+        raise LabError(_already_joined_message(before))
     if (parsed := jointokens.parse(token)) is None:
-        raise LabError(f"{token!r} is no token: copy the whole of what 'ctl token create' prints")
+        raise LabError(f"{token!r} is not a valid token: copy the whole command that 'ctl token create' prints")
     name = node_name or node_name_of(os.uname().nodename)
     cluster = discovery.find(address, parsed, ca_hash)
-    machine = Settings(node_name=name, node_ip=node_ip or _address_for(cluster.api.host), port_offset=port_offset)
-    machine = replace(machine, card=card_of(machine.node_ip))
+    local = Settings(node_name=name, node_ip=node_ip or _address_for(cluster.api.host), port_offset=port_offset)
+    local = replace(local, card=card_of(local.node_ip))
     published: kubeadm.Published | None = None
-    if shared := _shared(cluster, machine):
+    if shared := _shared(cluster, local):
         settings = check(shared)
     else:
         published = kubeadm.ask(cluster.api)
-        settings = check(kubeadm.settings_of(machine, cluster.server, published))
+        settings = check(kubeadm.settings_of(local, cluster.server, published))
     if control_plane and published:
-        raise LabError("a cluster that is not one of knarr takes this machine as a node only: omit --control-plane")
+        raise LabError("this host can join a cluster that does not run knarr only as a node: omit --control-plane")
     if runtime := foreign.chosen(layout, context.runtime_flag):
         foreign.check(runtime)
         settings = replace(settings, runtime=runtime)
-    parcel = controlplane.fetch(cluster, parsed, certificate_key) if control_plane else None
+    bundle = controlplane.fetch(cluster, parsed, certificate_key) if control_plane else None
     if shared:
-        _check_network(settings, needs_store=parcel is not None and not parcel.settings.get("store"))
-    if parcel is not None:
-        settings = controlplane.settings_of(settings, parcel)
+        _check_network(settings, needs_store=bundle is not None and not bundle.settings.get("store"))
+    if bundle is not None:
+        settings = controlplane.settings_of(settings, bundle)
     supervision.interrupt(layout)
     with warned_of(layout), exclusive(layout):
-        _refuse_taken(cluster, settings)
+        _check_name_is_free(cluster, settings)
         if before:
-            _forget_cluster(layout)
+            _reset_membership(layout)
         check_room(components(layout, settings))
-        write_settings(layout, settings)  # first, since they say what there is to remove
+        write_settings(layout, settings)  # first, because the rollback reads them to find what to remove
         try:
-            if parcel is None:
+            if bundle is None:
                 _get_certificates(layout, settings, cluster, published)
             else:
-                controlplane.enter(layout, settings, parcel)
+                controlplane.enter(layout, settings, bundle)
             bring_up(layout, settings, cli.echo)
         except BaseException:
-            if parcel is not None:
+            if bundle is not None:
                 controlplane.withdraw(layout, settings)
             with suppress(LabError, OSError):
                 bring_down(layout, lambda line: None, keep=bool(before))
             if not before:
                 purge_state(layout)
             raise
-    cli.echo(f"joined in {time.monotonic() - began:.1f} s; node {name} is Ready")
-    if parcel is not None:
+    cli.echo(f"joined in {time.monotonic() - started:.1f} s; node {name} is Ready")
+    if bundle is not None:
         for line in kubectl.tell(layout, settings, kubeconfig, keep_context):
             cli.echo(line)
         cli.echo(controlplane.advice(layout, settings))
@@ -137,37 +141,39 @@ def join(
         cli.echo(line)
 
 
-def _in_the_way(before: Settings) -> str:
-    """Why a machine with these settings cannot join, and what to do. Pure."""
+def _already_joined_message(before: Settings) -> str:
+    """Why a host with these settings cannot join, and what to do. Pure."""
     if before.began_here:
         return (
-            "this machine has a cluster: choose another --state-dir, or remove that cluster with all its objects, "
+            "this host has a cluster: choose another --state-dir, or remove that cluster with all its objects, "
             "volumes and images ('ctl down --purge')"
         )
     cluster = f"the cluster of {before.joined}" if before.joined else "a cluster"
-    return f"this machine has joined {cluster}: add --again, or run 'ctl leave' first, or choose another --state-dir"
+    return f"this host has joined {cluster}: add --again, or run 'ctl leave' first, or choose another --state-dir"
 
 
 def _address_for(server: str) -> str:
-    """This machine's address in the cluster: the one from which it reaches ``server``, unless that is on loopback."""
+    """This host's address in the cluster: the one from which it reaches ``server``, unless that is on loopback."""
     address = source_for(server)
     return node_address() if ip_address(address).is_loopback else address
 
 
 def _check_network(node: Settings, needs_store: bool) -> None:
-    """Raise LabError if this machine does not reach the ports of the control planes, or its address is a service's."""
+    """Raise LabError if this host cannot reach the ports of the control planes, or its address is a service's."""
     if node.lan and ip_address(node.node_ip) in ip_network(node.lan):
-        raise LabError(f"the cluster gives {node.lan} to load balancers: this machine needs an address outside of that")
+        raise LabError(
+            f"the cluster reserves {node.lan} for load balancers: this host needs an address outside that range"
+        )
     servers = node.joined.split(",")
     if not (running := reachable(servers)):
-        raise LabError(f"the gRPC API does not answer at {' or '.join(servers)}: let this port through the firewall")
+        raise LabError(f"the gRPC API does not respond at {' or '.join(servers)}: open this port in the firewall")
     peers = [peer_of(server).removeprefix("https://") for server in running] if needs_store else []
     if closed := sorted({*peers} - {*reachable(peers)}):
-        raise LabError(f"the store does not answer at {' and '.join(closed)}: let this port through the firewall")
+        raise LabError(f"the store does not respond at {' and '.join(closed)}: open this port in the firewall")
 
 
-def _forget_cluster(layout: Layout) -> None:
-    """Stop this machine's components, and put its keys and its copy of the store aside. Raises LabError."""
+def _reset_membership(layout: Layout) -> None:
+    """Stop this host's components, and move its keys and its copy of the store aside. Raises LabError."""
     bring_down(layout, cli.echo)
     try:
         set_aside(layout.state_dir / "store")
@@ -178,20 +184,20 @@ def _forget_cluster(layout: Layout) -> None:
         raise NotWritable(layout.state_dir, err) from err
 
 
-def _shared(cluster: Discovered, machine: Settings) -> Settings | None:
-    """``machine`` with the cluster's shared settings. None if it is not a cluster of knarr. Raises LabError."""
+def _shared(cluster: Discovered, local: Settings) -> Settings | None:
+    """``local`` with the cluster's shared settings. None if it is not a knarr cluster. Raises LabError."""
     path = f"/api/v1/namespaces/{SETTINGS_NAMESPACE}/configmaps/{SETTINGS}"
     try:
-        return read_shared(machine, cluster.api.call("GET", path)["data"])
+        return read_shared(local, cluster.api.call("GET", path)["data"])
     except Refused as err:
-        if err.code in (403, 404):  # Kubernetes tells nobody without a role whether there is such an object
+        if err.code in (403, 404):  # without a role, Kubernetes does not reveal whether the object exists
             return None
         raise
     except (KeyError, ValueError, TypeError) as err:
-        raise LabError(f"the cluster's settings cannot be read: is another version of knarr there? ({err})") from err
+        raise LabError(f"the cluster's settings cannot be read: does it run another version of knarr? ({err})") from err
 
 
-def _refuse_taken(cluster: Discovered, settings: Settings) -> None:
+def _check_name_is_free(cluster: Discovered, settings: Settings) -> None:
     """Raise LabError if the cluster has a node of this name."""
     try:
         cluster.api.call("GET", f"/api/v1/nodes/{settings.node_name}")
@@ -201,8 +207,8 @@ def _refuse_taken(cluster: Discovered, settings: Settings) -> None:
         raise
     program = "kubectl" if settings.is_guest else "ctl"
     raise LabError(
-        f"the cluster has a node {settings.node_name} already: choose another --node-name, "
-        f"or delete it there with '{program} delete node {settings.node_name}' if it is this machine's"
+        f"the cluster already has a node {settings.node_name}: choose another --node-name, "
+        f"or delete it there with '{program} delete node {settings.node_name}' if it belongs to this host"
     )
 
 
@@ -212,12 +218,12 @@ def _get_certificates(
     """Get the certificates of this node. Raises LabError, NotWritable."""
     node = nodes(settings)[0]
     keys = {node.kubelet: nodecertificates.make_key(), SERVING: nodecertificates.make_key()}
-    mine = discovery.certificate(cluster.api, nodecertificates.CLIENT, keys[node.kubelet], node.name)
+    client_certificate = discovery.certificate(cluster.api, nodecertificates.CLIENT, keys[node.kubelet], node.name)
     try:
         layout.pki.mkdir(mode=0o700, parents=True, exist_ok=True)
         _write(layout, "ca.crt", cluster.ca)
-        _write_pair(layout, node.kubelet, keys[node.kubelet], mine)
-        for suffix in ("crt", "key"):  # commands on this machine have the rights of its node
+        _write_pair(layout, node.kubelet, keys[node.kubelet], client_certificate)
+        for suffix in ("crt", "key"):  # commands on this host have the permissions of its node
             (layout.pki / f"admin.{suffix}").symlink_to(f"{node.kubelet}.{suffix}")
         tls = default_context(cadata=cluster.ca.decode())
         tls.load_cert_chain(layout.tls(node.kubelet).cert, layout.tls(node.kubelet).key)
@@ -227,7 +233,7 @@ def _get_certificates(
                 kubeadm.check_rights(api)
             served = kubeadm.serving_certificate(settings, keys[SERVING], published)
             _write_pair(layout, SERVING, keys[SERVING], served)
-            _write(layout, "ca.crt", cluster.ca + served)  # commands on this machine check the kubelet's certificate
+            _write(layout, "ca.crt", cluster.ca + served)  # commands on this host verify the kubelet's certificate
             return
         hosts = (node.name, node.ip, "localhost", "127.0.0.1")
         served = discovery.certificate(api, nodecertificates.SERVING, keys[SERVING], node.name, hosts)

@@ -1,8 +1,8 @@
 """Adds the cluster to kubectl's own config at ``ctl up``, and removes it at ``ctl down --purge``.
 
-Like minikube's, the cluster becomes the current context. ``down`` keeps the entries, but goes back to the context that
-was current before. X/kubectl.json lists the files that were changed. Each file is changed with the rights of the user
-who typed the command, so that ``sudo ctl up`` does not leave files of root in a user's home.
+As with minikube, the cluster becomes the current context. ``down`` keeps the entries, but restores the previous
+context. X/kubectl.json lists the files that were changed. Each file is changed with the permissions of the invoking
+user, so that ``sudo ctl up`` does not leave root-owned files in a user's home directory.
 """
 
 import base64
@@ -34,7 +34,7 @@ EMBEDDED = ("certificate-authority-data", "client-certificate-data", "client-key
 
 @dataclass(frozen=True)
 class File:
-    """A config file with entries of ours, and the user whose rights are needed to change it."""
+    """A kubeconfig file with the cluster's entries, and the user whose permissions are needed to change it."""
 
     path: str
     uid: int
@@ -69,8 +69,8 @@ options = cli.options(
 
 
 def names_of(layout: Layout) -> list[str]:
-    """The names that the cluster may get in kubectl's config, the best first: ``knarr`` for the default one, else made
-    from more and more of its directory."""
+    """Candidate names for the cluster in kubectl's config, the best first: ``knarr`` for the default cluster, otherwise
+    names built from the last components of its directory."""
     parts = layout.state_dir.absolute().parts[1:]
     return ["knarr"] if layout.is_default else ["-".join(("knarr", *parts[-length:])) for length in (1, 2)]
 
@@ -92,35 +92,35 @@ def own_name(config: Config, section: str, state_dir: str, user: str | None = No
     return next((name for name, entry in own if mark_of(entry).get("user") == user), "")
 
 
-def add(config: Config, others: Config, layout: Layout, said: dict[str, Config], is_current: bool) -> str:
+def add(config: Config, others: Config, layout: Layout, new_entries: dict[str, Config], is_current: bool) -> str:
     """Put our cluster, user and context into ``config``, replacing those of an earlier ``ctl up``. Returns the
     context's name.
 
-    ``said`` has the entry for each section. ``others`` are the further files that kubectl merges with this one. Names
-    that other entries use are not taken. If the user has renamed the context or changed its namespace, keep that.
+    ``new_entries`` has the entry for each section. ``others`` are the other files that kubectl merges with this one.
+    Names that other entries use are avoided. If the user has renamed the context or changed its namespace, keep that.
     """
     state_dir = str(layout.state_dir.absolute())
-    mine = {section: own_name(config, section, state_dir) for section in SECTIONS}
-    free = mine["clusters"] if not mine["contexts"] and mine["clusters"] not in entries(config, "contexts") else ""
+    names = {section: own_name(config, section, state_dir) for section in SECTIONS}
+    free = names["clusters"] if not names["contexts"] and names["clusters"] not in entries(config, "contexts") else ""
     free = free or free_name(names_of(layout), config, others)
-    mine = {section: key or free for section, key in mine.items()}
-    old, current = entries(config, "contexts").get(mine["contexts"], {}), str(config.get("current-context") or "")
-    context = {**old, **said["contexts"], "cluster": mine["clusters"], "user": mine["users"]}
+    names = {section: key or free for section, key in names.items()}
+    old, current = entries(config, "contexts").get(names["contexts"], {}), str(config.get("current-context") or "")
+    context = {**old, **new_entries["contexts"], "cluster": names["clusters"], "user": names["users"]}
     context["namespace"] = old.get("namespace") or context["namespace"]
     for key, value in (("apiVersion", "v1"), ("kind", "Config")):
         config.setdefault(key, value)
     if is_current or not (current or others.get("current-context")):
-        config["current-context"] = mine["contexts"]
-        was_ours = is_of(entries(config, "contexts").get(current, {}), state_dir)
-        if before := mark_of(old).get("before") if was_ours else current:
-            context = _marked(context, before=before)
-    for section, entry in {**said, "contexts": context}.items():
-        put(config, section, mine[section], entry)
-    return mine["contexts"]
+        config["current-context"] = names["contexts"]
+        was_own = is_of(entries(config, "contexts").get(current, {}), state_dir)
+        if before := mark_of(old).get("before") if was_own else current:
+            context = _with_extension(context, before=before)
+    for section, entry in {**new_entries, "contexts": context}.items():
+        put(config, section, names[section], entry)
+    return names["contexts"]
 
 
-def _marked(entry: Config, **fields: str) -> Config:
-    """One of our entries, with further fields in its extension."""
+def _with_extension(entry: Config, **fields: str) -> Config:
+    """One of the cluster's entries, with additional fields in its extension."""
     return {**entry, "extensions": [{"name": EXTENSION, "extension": {**mark_of(entry), **fields}}]}
 
 
@@ -138,7 +138,7 @@ def remove(config: Config, state_dir: str) -> None:
     """Remove all entries of the cluster."""
     for section, member in SECTIONS.items():
         if config.get(section):
-            config[section] = [each for each in config[section] if not is_of(each.get(member) or {}, state_dir)]
+            config[section] = [entry for entry in config[section] if not is_of(entry.get(member) or {}, state_dir)]
 
 
 # --- the files -----------------------------------------------------------------------------------------------------
@@ -163,41 +163,43 @@ def tell(
         def edit(config: Config) -> None:
             others = _others(file)
             before = str(config.get("current-context") or others["current-context"])
-            mine = add(config, others, layout, said, record.is_current and layout.is_default)
-            messages.append(_context_message(merge([(Path(), config), (Path(), others)]), before, mine, file.path))
+            context_name = add(config, others, layout, new_entries, record.is_current and layout.is_default)
+            messages.append(
+                _context_message(merge([(Path(), config), (Path(), others)]), before, context_name, file.path)
+            )
 
-        said = _said(layout, settings, layout.admin_tls())
+        new_entries = _build_entries(layout, settings, layout.admin_tls())
         try:
-            with _as(file.uid):
+            with _as_user(file.uid):
                 change(Path(file.path), edit)
         except (CtlError, OSError) as err:
-            yield f"kubectl {_by_file(layout)} get pods ({file.path} was left alone: {err})"
+            yield f"kubectl {_kubeconfig_flag(layout)} get pods ({file.path} was left alone: {err})"
         else:
             record = replace(record, files=tuple(dict.fromkeys((*record.files, file))))
             yield from messages
     elif settings.rest and is_new:
-        yield f"kubectl {_by_file(layout)} get pods"
-    elif is_new and not settings.joined:  # a node's machine has no HTTP API to turn on
+        yield f"kubectl {_kubeconfig_flag(layout)} get pods"
+    elif is_new and not settings.joined:  # a worker node has no HTTP API to turn on
         yield "kubectl cannot reach it: Kubernetes' HTTP API is off ('ctl down' and 'ctl up --rest' turn it on)"
     _write(layout, record)
 
 
-def _context_message(config: Config, before: str, mine: str, path: str) -> str:
-    if (now := config["current-context"]) != mine:
+def _context_message(config: Config, before: str, context_name: str, path: str) -> str:
+    if (now := config["current-context"]) != context_name:
         state_dir = mark_of(entries(config, "contexts").get(now, {})).get("state-dir")
-        whose = f", the cluster in {state_dir}" if state_dir else ""
-        return f"kubectl --context={mine} get pods (its current context stays {now}{whose})"
-    was = f"; before it was {before}" if before not in ("", mine) else ""
-    return f"kubectl get pods (context {mine} in {path}{was})"
+        suffix = f", the cluster in {state_dir}" if state_dir else ""
+        return f"kubectl --context={context_name} get pods (the current context is still {now}{suffix})"
+    was = f"; previously {before}" if before not in ("", context_name) else ""
+    return f"kubectl get pods (context {context_name} in {path}{was})"
 
 
-def _by_file(layout: Layout) -> str:
+def _kubeconfig_flag(layout: Layout) -> str:
     return f"--kubeconfig={layout.kubeconfig}"
 
 
 def take_back(layout: Layout, is_purged: bool) -> Iterator[str]:
-    """Leave the cluster's context where it is the current one; if ``is_purged``, remove all its entries. Yields
-    warnings, and tells the user which context is current again."""
+    """Switch away from the cluster's context where it is the current one; if ``is_purged``, remove all its entries.
+    Yields warnings, and prints which context is current again."""
     state_dir = str(layout.state_dir.absolute())
 
     def edit(config: Config, others: Config) -> str:
@@ -206,11 +208,11 @@ def take_back(layout: Layout, is_purged: bool) -> Iterator[str]:
             remove(config, state_dir)
         return before and f"kubectl's current context is {before} again"
 
-    return _change_all(layout, edit, "still names the cluster")
+    return _change_all(layout, edit, "still refers to the cluster")
 
 
 def add_user(layout: Layout, user: str, tls: TLS) -> Iterator[str]:
-    """Give a user of the cluster a context in each file that has the cluster. Yields warnings, and tells the user the
+    """Give a user of the cluster a context in each file that has the cluster. Yields warnings, and prints the
     contexts' names."""
     state_dir = str(layout.state_dir.absolute())
 
@@ -218,12 +220,12 @@ def add_user(layout: Layout, user: str, tls: TLS) -> Iterator[str]:
         if not (cluster := own_name(config, "clusters", state_dir)):
             return ""
         name = own_name(config, "contexts", state_dir, user) or free_name((user, f"{cluster}-{user}"), config, others)
-        said["contexts"].update(cluster=cluster, user=own_name(config, "users", state_dir, user) or name)
-        put(config, "users", said["contexts"]["user"], _marked(said["users"], user=user))
-        put(config, "contexts", name, _marked(said["contexts"], user=user))
+        new_entries["contexts"].update(cluster=cluster, user=own_name(config, "users", state_dir, user) or name)
+        put(config, "users", new_entries["contexts"]["user"], _with_extension(new_entries["users"], user=user))
+        put(config, "contexts", name, _with_extension(new_entries["contexts"], user=user))
         return f"kubectl --context={name} get pods"
 
-    said = _said(layout, read_settings(layout), tls)
+    new_entries = _build_entries(layout, read_settings(layout), tls)
     return _change_all(layout, edit, "lacks the user")
 
 
@@ -253,7 +255,7 @@ def update_certificates(layout: Layout) -> Iterator[str]:
     for file in _read(layout).files:
         path = Path(file.path)
         try:
-            with _as(file.uid):
+            with _as_user(file.uid):
                 if path.exists() and update(read_config(path)):
                     change(path, edit)
         except (CtlError, OSError, ValueError) as err:
@@ -265,7 +267,7 @@ def _change_all(layout: Layout, edit: Callable[[Config, Config], str], otherwise
     for file in _read(layout).files:
         messages: list[str] = []
         try:
-            with _as(file.uid):
+            with _as_user(file.uid):
                 if Path(file.path).exists():
                     others = _others(file)
                     change(Path(file.path), lambda config: messages.append(edit(config, others)))  # noqa: B023
@@ -286,7 +288,7 @@ def _others(file: File) -> Config:
     return merge(configs)
 
 
-def _said(layout: Layout, settings: Settings, tls: TLS) -> dict[str, Config]:
+def _build_entries(layout: Layout, settings: Settings, tls: TLS) -> dict[str, Config]:
     """The entries for cluster, user and context. They contain the keys, since only root can read the key files."""
     ca, cert, key = (base64.b64encode(path.read_bytes()).decode() for path in (tls.ca, tls.cert, tls.key))
     mark = {"extensions": extension(settings.address("apiserver"), layout.state_dir)}
@@ -316,15 +318,15 @@ def default_file(home: str) -> Path:
 
 
 @contextmanager
-def _as(uid: int) -> Iterator[None]:
-    """Run the block with the rights of a user. They may have made the file a link to one that they may not write."""
+def _as_user(uid: int) -> Iterator[None]:
+    """Run the block as a user, who could have replaced the file with a link to one that they may not write."""
     if os.geteuid() != 0 or uid == 0:
         yield
         return
     try:
         user, groups = pwd.getpwuid(uid), os.getgroups()
     except KeyError:
-        raise CtlError(f"its user {uid} does not exist any more") from None
+        raise CtlError(f"its user {uid} no longer exists") from None
     try:
         os.initgroups(user.pw_name, user.pw_gid)
         os.setegid(user.pw_gid)
@@ -339,7 +341,7 @@ def _as(uid: int) -> Iterator[None]:
 def _read(layout: Layout) -> Record:
     try:
         record = json.loads(_record(layout).read_text())
-        return from_stored(Record, {**record, "files": tuple(from_stored(File, each) for each in record["files"])})
+        return from_stored(Record, {**record, "files": tuple(from_stored(File, file) for file in record["files"])})
     except (OSError, ValueError, TypeError, KeyError):
         return Record()
 

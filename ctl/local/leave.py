@@ -1,4 +1,4 @@
-"""``ctl leave``: take this machine out of its cluster, and remove its files."""
+"""``ctl leave``: removes this host from its cluster, and deletes its files."""
 
 import asyncio
 import time
@@ -30,56 +30,56 @@ from ctl.verbs.targets import Target
 from protos.k8s import core_v1_pb2 as core
 
 DELETION_S = 25.0
-"""How long a machine that leaves waits for the controller that deletes its node, seconds."""
+"""How long a leaving host waits for the controller to delete its node, in seconds."""
 NAMES_S = 10.0
-"""How long the cluster may take to name the claims."""
+"""The timeout for looking up the names of claims."""
 
 
 @cli.command()
-@cli.option("--force", is_flag=True, help="Also leave if the cluster does not answer, or cannot go on.")
-@cli.option("--delete-volumes", is_flag=True, help="Also leave if this machine has volumes. Their data is lost.")
+@cli.option("--force", is_flag=True, help="Leave even if the cluster does not respond, or would lose quorum.")
+@cli.option("--delete-volumes", is_flag=True, help="Leave even if this host has volumes. Their data is lost.")
 @as_root("ctl leave")
 def leave(context: Context, force: bool, delete_volumes: bool = False) -> None:
-    """Take this machine out of its cluster: its pods go elsewhere, its files are removed.
+    """Remove this host from its cluster: its pods are evicted, and its files are deleted.
 
-    A control plane also takes its copy of the store out, unless the others could not go on then.
+    A control plane also removes its member from the store, unless the other members would lose quorum.
     """
     layout = context.layout
     settings = read_settings(layout)
     if not settings.joined and not settings.members:
-        raise LabError("this machine has joined no cluster: 'ctl down' stops its own, and --purge removes all its data")
+        raise LabError("this host has not joined a cluster: 'ctl down' stops its own, and --purge removes all its data")
     is_member = bool(settings.members) and controlplane.check_departure(layout, settings, force)
     volumes = asyncio.run(_volumes(context, settings))
     if volumes and not delete_volumes:
         raise LabError(
-            "only this machine has the data of these volumes:"
-            + "".join(f"\n  {what} in {path}" for path, what in volumes.items())
+            "only this host has the data of these volumes:"
+            + "".join(f"\n  {label} in {path}" for path, label in volumes.items())
             + "\ncopy what you need, and leave with --delete-volumes"
         )
     is_deleted = False
     supervision.interrupt(layout)
-    with _even_if_refused(force), waiting_for("this machine's pods to end, and the cluster to let it go"):
-        is_deleted = asyncio.run(_depart(context, settings))
+    with _ignore_errors_if(force), waiting_for("this host's pods to terminate, and the cluster to remove its node"):
+        is_deleted = asyncio.run(_drain_and_delete(context, settings))
         if is_member:
             controlplane.depart(layout, settings, settings.node_name)
     with exclusive(layout):
         bring_down(layout, cli.echo, keep=False)
-        for trouble in kubectl.take_back(layout, is_purged=True):
-            cli.echo(f"warning: {trouble}", err=True)
+        for warning in kubectl.take_back(layout, is_purged=True):
+            cli.echo(f"warning: {warning}", err=True)
         purge_state(layout)
-    cli.echo(f"left; nothing of node {settings.node_name} stays here")
+    cli.echo(f"left the cluster; removed all files of node {settings.node_name}")
     if not is_deleted:
         program = "kubectl" if settings.is_guest else "ctl"
         name = settings.node_name
         cli.echo(
             f"if the cluster still has a node {name} at {settings.node_ip}, run '{program} delete node {name}' there"
         )
-    if lost := [what for what in volumes.values() if what.startswith("claim ")]:
+    if lost := [label for label in volumes.values() if label.startswith("claim ")]:
         cli.echo(f"deleted the data of {', '.join(lost)}: their pods start elsewhere once you delete claim and pod")
 
 
 @contextmanager
-def _even_if_refused(force: bool) -> Iterator[None]:
+def _ignore_errors_if(force: bool) -> Iterator[None]:
     """Ignore a failure of the block if ``force``, else raise LabError."""
     try:
         yield
@@ -87,13 +87,15 @@ def _even_if_refused(force: bool) -> Iterator[None]:
         if isinstance(err, LabError) and not force:
             raise
         if not force:
-            raise LabError(f"the cluster does not let the node go ({err}): try again, or leave with --force") from err
+            raise LabError(
+                f"cannot remove the node from the cluster ({err}): try again, or leave with --force"
+            ) from err
 
 
 async def _volumes(context: Context, settings: Settings) -> dict[str, str]:
-    """The directories of this machine's volumes, each with its name for users.
+    """The directories of this host's volumes, each with its display name.
 
-    The disk decides which there are, since the cluster may not answer.
+    The list comes from the disk, because the cluster may not respond.
     """
     volumes: dict[str, str] = {}
     for node in nodes(settings):
@@ -101,12 +103,12 @@ async def _volumes(context: Context, settings: Settings) -> dict[str, str]:
         volumes |= {str(path): f"volume {path.name} of 'ctl container'" for path in files.volumes.glob("*/")}
         if provisioned := {str(path): f"volume {path.name}" for path in files.kubelet.absolute().glob("claims/*")}:
             named = await _claims(context, node.name)
-            volumes |= {path: named.get(path, what) for path, what in provisioned.items()}
+            volumes |= {path: named.get(path, label) for path, label in provisioned.items()}
     return volumes
 
 
 async def _claims(context: Context, node: str) -> dict[str, str]:
-    """The claims that have local volumes on a node, by the paths of these. Empty if the cluster does not answer."""
+    """The claims that have local volumes on a node, by volume path. Empty if the cluster does not respond."""
     try:
         async with asyncio.timeout(NAMES_S), context.client() as client:
             volumes = (await client.list(core.PersistentVolume, field_selector=f"{claims.NODE_FIELD}={node}")).items
@@ -119,10 +121,10 @@ async def _claims(context: Context, node: str) -> dict[str, str]:
     }
 
 
-async def _depart(context: Context, settings: Settings) -> bool:
-    """Keep new pods off this machine's node, evict its pods, and delete the node. Returns whether it is deleted.
+async def _drain_and_delete(context: Context, settings: Settings) -> bool:
+    """Cordon this host's node, evict its pods, and delete the node. Returns whether it is deleted.
 
-    A node of this name at another address stays. It belongs to the machine that has replaced this one.
+    A node of this name at another address is kept. It belongs to the host that has replaced this one.
     """
     is_deleted = True
     async with context.client() as client:
@@ -130,7 +132,7 @@ async def _depart(context: Context, settings: Settings) -> bool:
             with suppress(errors.NotFound):
                 if machine_of(await client.get(core.Node, node.name)) in ("", *settings.addresses):
                     await empty(client, node.name)
-                    await _end_kubelet(context.layout, settings, node)
+                    await _stop_kubelet(context.layout, settings, node)
                     is_deleted &= not settings.is_guest and await _delete_node(client, node.name)
     return is_deleted
 
@@ -152,7 +154,7 @@ async def _delete_node(client: Client, name: str) -> bool:
     return True
 
 
-async def _end_kubelet(layout: Layout, settings: Settings, node: Node) -> None:
+async def _stop_kubelet(layout: Layout, settings: Settings, node: Node) -> None:
     """Stop the kubelet, which would register its node again, and first the supervisor, which would start it again."""
     supervision.stop(layout)
     if (process := processes.find(kubelet(layout, settings, node), layout)) is not None:

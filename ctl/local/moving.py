@@ -1,7 +1,7 @@
-"""Follows a new address of this machine, and a new range for load balancers, while pods go on.
+"""Applies a new address of this host, or a new range for load balancers, while pods keep running.
 
-``settle`` chooses the new settings. This module stops the components that have the old ones, and tells the nodes where
-their control plane is now. The supervisor starts it all by ``ctl.local.service`` when it notices a change.
+``settle`` chooses the new settings. This module stops the components that use the old ones, and notifies the nodes of
+their control plane's new address. The supervisor triggers this through ``ctl.local.service`` when it detects a change.
 """
 
 import asyncio
@@ -28,20 +28,20 @@ from ctl.local.state.settings import Settings, read_settings, settle
 from knarr.files import replace_file
 
 ANSWER_S = 10.0
-"""How long a node may take to answer."""
+"""How long a node may take to respond."""
 GRACE_S = 2.0
-"""How long a component may take to end. It would wait in vain for its connections from the old address."""
+"""How long a component may take to exit. Its connections from the old address would never drain."""
 
 
-def make_way(layout: Layout, settings: Settings, say: Say) -> None:
+def make_way(layout: Layout, settings: Settings, report: Say) -> None:
     """Stop the components that run with another address or range than ``settings`` have.
 
-    Raises LabError before it stops any, if the machine has no address or other settings differ, too.
+    Raises LabError before it stops any, if the host has no address or other settings also differ.
     """
     if not addresses.is_local(settings.node_ip):
         raise LabError(
-            f"this machine has lost its address {settings.node_ip}, and {settings.card} has no other: connect that "
-            "card, or choose the address of another with 'ctl up --node-ip ADDRESS'"
+            f"this host has lost its address {settings.node_ip}, and {settings.card} has no other: connect that "
+            "interface, or choose the address of another with 'ctl up --node-ip ADDRESS'"
         )
     stored = read_settings(layout) if layout.settings.exists() else settings
     followed = replace(stored, node_ip=settings.node_ip, members=settings.members, lan=settings.lan)
@@ -49,22 +49,22 @@ def make_way(layout: Layout, settings: Settings, say: Say) -> None:
     changed = {old.name for old, new in zip(before, components(layout, followed), strict=True) if old != new}
     if not changed:
         return
-    missing(layout, [each for each in components(layout, settings) if each.name not in changed])
+    missing(layout, [component for component in components(layout, settings) if component.name not in changed])
     if stored.node_ip != settings.node_ip:
-        say(f"this machine's address is {settings.node_ip} now, and was {stored.node_ip}")
-    running = [(each, process) for each in before if (process := processes.find(each, layout))]
-    if supervision.running(layout):  # else it would restart them as they were
-        supervision.keep(layout, stored, [each for each, _ in running if each.name not in changed])
+        report(f"this host's address changed from {stored.node_ip} to {settings.node_ip}")
+    running = [(component, process) for component in before if (process := processes.find(component, layout))]
+    if supervision.running(layout):  # otherwise it would restart them with the old settings
+        supervision.keep(layout, stored, [component for component, _ in running if component.name not in changed])
         supervision.expect(layout, stored, is_due=True)  # it starts them again if this command does not
-    asyncio.run(_stop([process for each, process in running if each.name in changed]))
+    asyncio.run(_stop([process for component, process in running if component.name in changed]))
 
 
 async def _stop(running: Iterable[processes.Process]) -> None:
     await asyncio.gather(*(processes.stop(process, GRACE_S) for process in running))
 
 
-def check_place(layout: Layout, settings: Settings, say: Say) -> None:
-    """Before a joined machine starts, look what has become of its node. Raises LabError if another machine has it."""
+def check_place(layout: Layout, settings: Settings, report: Say) -> None:
+    """Before a joined host starts, check the state of its node. Raises LabError if another host has taken it over."""
     from protos.k8s.core_v1_pb2 import Node
 
     async def own_node() -> Node:
@@ -72,7 +72,7 @@ def check_place(layout: Layout, settings: Settings, say: Say) -> None:
             return await client.get(Node, settings.node_name)
 
     if not addresses.reachable(servers := api_servers(layout, settings)):
-        say(f"waiting for an API server at {', '.join(servers)}: run 'ctl up' there, too{IF_MOVED}")
+        report(f"waiting for an API server at {', '.join(servers)}: run 'ctl up' there, too{IF_MOVED}")
         return
     try:
         node = asyncio.run(own_node())
@@ -84,25 +84,25 @@ def check_place(layout: Layout, settings: Settings, say: Say) -> None:
         return
     if machine_of(node) not in ("", *settings.addresses) and condition_is(node.status.conditions, "Ready"):
         raise LabError(
-            f"the machine at {machine_of(node)} has replaced this one as node {settings.node_name}: run what "
+            f"the host at {machine_of(node)} has replaced this one as node {settings.node_name}: run what "
             "'ctl token create' prints, with --again and another --node-name; 'ctl leave' removes the files here"
         )
 
 
 def add_control_plane(layout: Layout, host: str) -> None:
-    """Put ``host`` first among the API servers that this machine knows. Raises LabError."""
+    """Put ``host`` first among the known API servers. Raises LabError."""
     settings = read_settings(layout)
     if settings.is_guest or not (settings.joined or settings.members):
-        raise LabError("--control-plane-ip is for a machine of a knarr cluster with a control plane on another machine")
+        raise LabError("--control-plane-ip is for a host of a knarr cluster with a control plane on another host")
     known = api_servers(layout, settings)
     servers = dict.fromkeys([*(f"{host}:{server.rpartition(':')[2]}" for server in known), *known])
     replace_file(layout.servers, "".join(f"{server}\n" for server in servers), shared=True)
 
 
 async def tell_nodes(layout: Layout, settings: Settings) -> list[str]:
-    """Tell the kubelets of all other machines that this control plane has moved, since they may know no other.
+    """Notify the kubelets of all other hosts that this control plane has moved, since they may know no other.
 
-    Returns the nodes that did not answer. Raises ApiError.
+    Returns the nodes that did not respond. Raises ApiError.
     """
     import grpc
 
@@ -124,8 +124,8 @@ async def tell_nodes(layout: Layout, settings: Settings) -> list[str]:
         return True
 
     others = await other_nodes(layout, settings)
-    answers = await asyncio.gather(*map(notify, others))
-    return [node.metadata.name for node, has_answered in zip(others, answers, strict=True) if not has_answered]
+    results = await asyncio.gather(*map(notify, others))
+    return [node.metadata.name for node, has_responded in zip(others, results, strict=True) if not has_responded]
 
 
 def lan_objection(layout: Layout, settings: Settings) -> str:
@@ -139,15 +139,15 @@ def lan_objection(layout: Layout, settings: Settings) -> str:
     for host in {server.rpartition(":")[0] for server in api_servers(layout, settings)} - {settings.node_ip}:
         with suppress(ValueError):  # an IPv6 address
             taken[IPv4Address(host)] = "a control plane"
-    why = addresses.objection(IPv4Network(settings.lan), addresses.cards(), taken)
-    return why and f"--load-balancer-range {settings.lan} {why}"
+    reason = addresses.objection(IPv4Network(settings.lan), addresses.cards(), taken)
+    return reason and f"--load-balancer-range {settings.lan} {reason}"
 
 
 async def share_lan(layout: Layout, settings: Settings) -> None:
-    """Publish the range for load balancers, which the cluster's other machines then take. Raises ApiError."""
+    """Publish the range for load balancers, which the cluster's other hosts then apply. Raises ApiError."""
     from protos.k8s.core_v1_pb2 import ConfigMap
 
     async with client_of(layout, settings) as client:
-        with suppress(NotFound):  # the cluster has no other machines
+        with suppress(NotFound):  # the cluster has no other hosts
             patch = {"data": {apiservers.LAN: settings.lan}}
             await client.patch(ConfigMap, apiservers.NAME, patch, apiservers.NAMESPACE)

@@ -1,4 +1,4 @@
-"""``ctl recover``: this machine goes on as the only control plane, with its volumes and images."""
+"""``ctl recover``: makes this host the only control plane, keeping its volumes and images."""
 
 import asyncio
 import tempfile
@@ -37,24 +37,24 @@ from raftstore.snapshot import salvage
 @cli.option(
     "--new-keys",
     is_flag=True,
-    help="Also replace the CAs and the key of tokens: all certificates, kubeconfigs and tokens so far stop working.",
+    help="Also replace the CAs and the token signing key: existing certificates, kubeconfigs and tokens stop working.",
 )
 @as_root("ctl recover")
 def recover(context: Context, new_keys: bool) -> None:
-    """Go on with this machine as the only control plane, after the others were lost, or after keys have leaked.
+    """Make this host the only control plane, after the others were lost, or after keys have leaked.
 
-    Objects, volumes and images stay. The pods of this machine restart. The nodes of the other control planes are
-    deleted, with --new-keys those of all other machines; 'ctl join --again' brings such a machine back.
+    Objects, volumes and images are kept. The pods of this host restart. The nodes of the other control planes are
+    deleted, and with --new-keys those of all other hosts; 'ctl join --again' brings such a host back.
 
-    Make sure first that the lost machines are off. If they are only cut off, there are two clusters afterwards.
+    First make sure that the lost hosts are powered off. If they are only partitioned, you end up with two clusters.
     """
     layout = context.layout
     if read_settings(layout).joined:
-        raise LabError("this machine has no copy of the store: run 'ctl recover' on a control plane")
+        raise LabError("this host has no copy of the store: run 'ctl recover' on a control plane")
     supervision.interrupt(layout)
     with exclusive(layout):
         if not new_keys:
-            _check_need(layout, read_settings(layout))
+            _check_recovery_needed(layout, read_settings(layout))
         bring_down(layout, cli.echo)
         settings = settle(layout)
         try:
@@ -64,23 +64,23 @@ def recover(context: Context, new_keys: bool) -> None:
                 _remove_keys(layout)
             layout.servers.unlink(missing_ok=True)
         except StorageError as err:
-            raise LabError(f"this machine's copy of the store cannot be used: {err}") from err
+            raise LabError(f"this host's copy of the store cannot be used: {err}") from err
         except OSError as err:
             raise NotWritable(layout.state_dir, err) from err
         bring_up(layout, settings, cli.echo)
-        others = asyncio.run(_drop_others(layout, settings, new_keys))
+        others = asyncio.run(_delete_other_nodes(layout, settings, new_keys))
         for name in others if settings.store and settings.members else ():
             controlplane.depart(layout, settings, name)
     for line in kubectl.tell(layout, settings, None, None):
         cli.echo(line)
     cli.echo(f"recovered{' with new keys' if new_keys else ''}: {settings.node_name} is the only control plane")
     if others:
-        how = "run what 'ctl token create' prints there, with --again"
-        cli.echo(f"deleted the nodes {', '.join(others)}; to bring a machine back with its volumes, {how}")
+        remedy = "run what 'ctl token create' prints there, with --again"
+        cli.echo(f"deleted the nodes {', '.join(others)}; to bring a host back with its volumes, {remedy}")
 
 
-def _check_need(layout: Layout, settings: Settings) -> None:
-    """Raise LabError if the cluster can go on without this command."""
+def _check_recovery_needed(layout: Layout, settings: Settings) -> None:
+    """Raise LabError if the cluster can continue without this command."""
 
     async def has_leader() -> bool:
         async with members.own_members(layout, settings) as store:
@@ -92,11 +92,11 @@ def _check_need(layout: Layout, settings: Settings) -> None:
     if not settings.has_members:
         raise LabError("the store needs no other control plane: 'ctl up' starts what is missing")
     if asyncio.run(has_leader()):
-        raise LabError("the store has a leader, so the cluster works: 'ctl delete node NAME' removes a lost machine")
+        raise LabError("the store has a leader, so the cluster works: 'ctl delete node NAME' removes a lost host")
 
 
 def _alone(layout: Layout, settings: Settings) -> Settings:
-    """Replace the stopped member by one with the same data and no others. Raises StorageError, OSError."""
+    """Replace the stopped member by a single-member store with the same data. Raises StorageError, OSError."""
     own = f"{settings.node_name}={settings.store_peer}"
     changed = replace(settings, members=own, restored=settings.restored or not settings.began_here)
     with tempfile.TemporaryDirectory(prefix=SCRATCH_PREFIX, dir=layout.state_dir) as scratch:
@@ -111,22 +111,22 @@ def _alone(layout: Layout, settings: Settings) -> Settings:
 
 
 def _remove_keys(layout: Layout) -> None:
-    """Remove the keys that sign, and users' certificates. The next start makes new keys and renews the rest."""
+    """Remove the signing keys and users' certificates. The next start generates new keys and renews the rest."""
     for path in (*(layout.pki / name for name in CAS), layout.signing_key, *layout.pki.glob("user-*")):
         path.unlink(missing_ok=True)
     sync_directory(layout.pki)
 
 
-async def _drop_others(layout: Layout, settings: Settings, new_keys: bool) -> list[str]:
-    """Delete the nodes that cannot go on, and return their names. With ``new_keys``, also the tokens to join."""
-    here, dropped = {node.name for node in nodes(settings)}, []
+async def _delete_other_nodes(layout: Layout, settings: Settings, new_keys: bool) -> list[str]:
+    """Delete the nodes that cannot continue, and return their names. With ``new_keys``, also the join tokens."""
+    local_nodes, dropped = {node.name for node in nodes(settings)}, []
     async with client_of(layout, settings) as client:
         if new_keys:
             tokens = await client.list(core.Secret, jointokens.NAMESPACE, field_selector=f"type={jointokens.TYPE}")
             for secret in tokens.items:
                 await client.delete(core.Secret, secret.metadata.name, jointokens.NAMESPACE)
         for node in (await client.list(core.Node, label_selector=f"!{HOLLOW}")).items:
-            if node.metadata.name not in here and (new_keys or CONTROL_PLANE in node.metadata.labels):
+            if node.metadata.name not in local_nodes and (new_keys or CONTROL_PLANE in node.metadata.labels):
                 with suppress(errors.NotFound):
                     await client.delete(core.Node, node.metadata.name)
                 dropped.append(node.metadata.name)

@@ -1,4 +1,4 @@
-"""Renews this host's certificates and their copies. The supervisor runs it, and ``ctl up`` its parts.
+"""Renews this host's certificates and their copies. Used by the supervisor, and in part by ``ctl up``.
 
 Components need no signal: servers and clients check their files when they open a connection.
 """
@@ -55,7 +55,7 @@ async def _read_revocations(layout: Layout, settings: Settings) -> Mapping[str, 
 
     async with client_of(layout, settings) as client:
         try:
-            listed = await client.get(ConfigMap, revocations.NAME, revocations.NAMESPACE)
+            config_map = await client.get(ConfigMap, revocations.NAME, revocations.NAMESPACE)
         except errors.NotFound:
             return {}
-    return revocations.parse(listed.data[revocations.KEY])
+    return revocations.parse(config_map.data[revocations.KEY])

@@ -1,4 +1,4 @@
-"""``ctl upgrade``: this machine's part of a rolling upgrade. It restarts the components with the installed version."""
+"""``ctl upgrade``: this host's part of a rolling upgrade. It restarts the components with the installed version."""
 
 import asyncio
 import time
@@ -29,43 +29,45 @@ from knarr import ours
 from knarr.release import release
 
 TRIES = 5
-"""How often a control plane is asked for a sign of life."""
+"""How many times an unresponsive control plane is queried."""
 
 
 @cli.command()
 @cli.option(
-    "--force", is_flag=True, help="Also if other machines should come first, are being upgraded, or do not answer."
+    "--force",
+    is_flag=True,
+    help="Upgrade even if other hosts should come first, are being upgraded, or do not respond.",
 )
 @as_root("ctl upgrade")
 def upgrade(context: Context, force: bool) -> None:
-    """Restart this machine's components with the installed version of knarr. Pods and containers continue.
+    """Restart this host's components with the installed version of knarr. Pods and containers keep running.
 
-    Install the new version first. Upgrade one machine after the other, the control planes before the other nodes. While
-    one is being upgraded, the others refuse.
+    Install the new version first. Upgrade one host at a time, the control planes before the other nodes. While one
+    host is being upgraded, the others refuse to.
 
-    Components restart one by one, each when the one before is healthy. If one fails, the upgrade stops there: running
-    it again goes on. On a host that runs only containers, only the runtime is replaced. At the end, the changes that
+    Components restart one by one, each after the previous one is healthy. If one fails, the upgrade stops; run it
+    again to continue. On a host that runs only containers, only the runtime is replaced. At the end, the changes that
     may affect you are listed.
     """
-    began, layout = time.monotonic(), context.layout
+    started, layout = time.monotonic(), context.layout
     if stale := ours.stale():
         raise LabError(stale)
     read_settings(layout)  # reports that there is no cluster
     with warned_of(layout), exclusive(layout):
         settings = settle(layout)
-        running = [each for each in components(layout, settings) if processes.find(each, layout)]
+        running = [component for component in components(layout, settings) if processes.find(component, layout)]
         if not running:
-            raise LabError("nothing of the cluster runs here: 'ctl up' starts it with the installed version")
-        everyone: list[Machine] = []
+            raise LabError("no component is running here: 'ctl up' starts the cluster with the installed version")
+        hosts: list[Machine] = []
         with notes.reported(layout, cli.echo):
             if not (old := superseded(layout, running)):
                 return cli.echo(f"nothing to do: all components run knarr {release()}")
             if {component.name for component in running} <= {node.runtime for node in nodes(settings)}:
                 _replace_runtimes(layout, settings, running, old)
             else:
-                everyone = _replace_cluster(layout, settings, running, old, force)
-            cli.echo(f"upgraded to knarr {release()} in {time.monotonic() - began:.1f} s")
-    for sentence in what_is_left(settings, everyone):
+                hosts = _replace_cluster(layout, settings, running, old, force)
+            cli.echo(f"upgraded to knarr {release()} in {time.monotonic() - started:.1f} s")
+    for sentence in what_is_left(settings, hosts):
         cli.echo(sentence)
     return None
 
@@ -73,17 +75,17 @@ def upgrade(context: Context, force: bool) -> None:
 def _replace_cluster(
     layout: Layout, settings: Settings, running: Sequence[Component], old: Sequence[Component], force: bool
 ) -> list[Machine]:
-    """Upgrade a host of a running cluster, when it is its turn. Returns all machines of the cluster."""
+    """Upgrade a host of a running cluster, when it is its turn. Returns all hosts of the cluster."""
     with alone(layout, settings, force):
-        everyone = _everyone(layout)
-        if not force and (why := "; ".join(obstacles(release(), settings.node_name, everyone))):
-            raise LabError(f"this machine is not to be upgraded now: {why}. --force does it all the same")
+        hosts = _list_hosts(layout)
+        if not force and (reason := "; ".join(obstacles(release(), settings.node_name, hosts))):
+            raise LabError(f"this host cannot be upgraded now: {reason}. Use --force to upgrade anyway")
         try:
             with _new_supervisor(layout, settings, running):
                 bring_up(layout, settings, cli.echo, old)
         except LabError as err:
-            raise LabError(f"{err}\n{_way_back(settings, everyone)}") from err
-    return everyone
+            raise LabError(f"{err}\n{_rollback_advice(settings, hosts)}") from err
+    return hosts
 
 
 def _replace_runtimes(
@@ -96,16 +98,16 @@ def _replace_runtimes(
             asyncio.run(renew(layout, settings, old, cli.echo))
             supervision.keep(layout, settings, running)
     except* LabError as group:
-        raise LabError(f"{'; '.join(map(str, group.exceptions))}\n{_way_back(settings, [])}") from group
+        raise LabError(f"{'; '.join(map(str, group.exceptions))}\n{_rollback_advice(settings, [])}") from group
 
 
-def _everyone(layout: Layout) -> list[Machine]:
-    """All machines of the cluster. Silent control planes are asked again: they may be busy."""
+def _list_hosts(layout: Layout) -> list[Machine]:
+    """All hosts of the cluster. Unresponsive control planes are queried again, because they may be busy."""
     for _ in range(TRIES):
-        everyone = asyncio.run(machines(layout))
-        if all(each.member for each in everyone if each.is_control_plane):
+        hosts = asyncio.run(machines(layout))
+        if all(host.member for host in hosts if host.is_control_plane):
             break
-    return everyone
+    return hosts
 
 
 @contextmanager
@@ -118,21 +120,21 @@ def _new_supervisor(layout: Layout, settings: Settings, running: Sequence[Compon
         yield
 
 
-def _way_back(settings: Settings, everyone: Sequence[Machine]) -> str:
+def _rollback_advice(settings: Settings, hosts: Sequence[Machine]) -> str:
     """The advice for when the new version does not come up."""
-    was = next((release_of(each.node) for each in everyone if each.name == settings.node_name and each.node), "")
+    previous = next((release_of(host.node) for host in hosts if host.name == settings.node_name and host.node), "")
     return (
-        f"The other components run. When the cause is gone, 'ctl upgrade' goes on; to go back, install knarr "
-        f"{was or 'as it was before'} and run 'ctl upgrade --force'."
+        f"The other components are running. Fix the cause and run 'ctl upgrade' to continue; to roll back, install "
+        f"knarr {previous or 'in its previous version'} and run 'ctl upgrade --force'."
     )
 
 
-def what_is_left(settings: Settings, everyone: Sequence[Machine]) -> list[str]:
-    """The next steps, if other machines have an older version: the control planes first."""
-    here = {node.name for node in nodes(settings)}  # 'ctl up --nodes' makes several of one machine
+def what_is_left(settings: Settings, hosts: Sequence[Machine]) -> list[str]:
+    """The next steps, if other hosts have an older version: the control planes first."""
+    local_nodes = {node.name for node in nodes(settings)}  # with 'ctl up --nodes', one host has several
     left = [
-        each
-        for each in sorted(everyone, key=lambda each: not each.is_control_plane)
-        if each.node is not None and each.name not in here and release_of(each.node) != release()
+        host
+        for host in sorted(hosts, key=lambda host: not host.is_control_plane)
+        if host.node is not None and host.name not in local_nodes and release_of(host.node) != release()
     ]
     return [f"next: install it on {left[0].name}, and run 'ctl upgrade' there"] if left else []

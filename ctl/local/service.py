@@ -24,41 +24,41 @@ from ctl.local.up import bring_up
 
 
 def start(layout: Layout) -> None:
-    """Start the cluster when the machine boots, or when systemd has restarted the supervisor.
+    """Start the cluster when the host boots, or when systemd has restarted the supervisor.
 
     Do nothing if the supervisor was stopped meanwhile, for example by ``ctl down``. Do nothing either if it already has
-    components: then a command started it by systemd, perhaps only for the node runtime, as ``ctl image build`` does.
+    components: then a command started it through systemd, perhaps only for the runtime, as ``ctl image build`` does.
     """
     for name, value in read_environment(layout).items():
         os.environ.setdefault(name, value)
     with exclusive(layout):
-        if IS_USERS or (_is_supervisor_there() and not supervision.history(layout)):
+        if IS_USERS or (_is_supervisor_alive() and not supervision.history(layout)):
             bring_up(layout, gateway.decide(layout, settle(layout), None)[0], print)
 
 
 def stop(layout: Layout) -> None:
-    """Stop the cluster if the unit is stopped. systemd also runs this when only the supervisor has ended; then do
+    """Stop the cluster if the unit is stopped. systemd also runs this when only the supervisor has exited; then do
     nothing."""
-    if IS_USERS or _is_supervisor_there():
+    if IS_USERS or _is_supervisor_alive():
         with exclusive(layout):
             bring_down(layout, print)
 
 
 def follow(layout: Layout) -> None:
-    """Go on with the machine's new address, or the cluster's new range for load balancers."""
+    """Apply the host's new address, or the cluster's new range for load balancers."""
     with exclusive(layout):
-        if supervision.running(layout):  # else 'ctl down' had the lock
+        if supervision.running(layout):  # otherwise 'ctl down' had the lock
             bring_up(layout, settle(layout), print)
 
 
 def renew(layout: Layout) -> None:
     """Renew the certificates that are due."""
     with exclusive(layout):
-        if supervision.running(layout):  # else 'ctl down' had the lock
+        if supervision.running(layout):  # otherwise 'ctl down' had the lock
             renew_certificates(layout)
 
 
-def _is_supervisor_there() -> bool:
+def _is_supervisor_alive() -> bool:
     pid = os.environ.get("MAINPID", "")
     return pid.isdigit() and identify(int(pid)) is not None
 
@@ -72,7 +72,7 @@ def main() -> None:
         with inside(layout := Layout(Path(state_dir)), WHAT):
             actions = {"start": start, "stop": stop, "follow": follow, "renew": renew, "runtime": ensure_runtime}
             actions[action](layout)
-    except BaseException as err:  # the edge: every failure becomes one line and an exit code
+    except BaseException as err:  # top level: every failure becomes one line and an exit code
         sys.exit(report(err))
 
 

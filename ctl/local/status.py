@@ -1,4 +1,4 @@
-"""``ctl status``: the components' health, uptime, memory, and why they last ended."""
+"""``ctl status``: the components' health, uptime, memory, and why they last exited."""
 
 import asyncio
 import time
@@ -29,19 +29,19 @@ from ctl.printing.table import render
 HEADER = ("COMPONENT", "STATUS", "PID", "UPTIME", "MEMORY", "ADDRESS", "RESTARTS", "REASON")
 
 ANSWER_S = 3.0
-"""How long the API server may take to tell the nodes, seconds."""
+"""How long the API server may take to list the nodes, in seconds."""
 
 
 @cli.command()
 def status(context: Context) -> None:
     """Show components, their health, uptime and memory (proportional set size). Exit code 1 unless all are healthy.
 
-    If the cluster has several machines, a second table shows them all: their nodes, their members of the store, and how
-    many log entries each of these lacks. What is wrong follows, with the remedy.
+    If the cluster has several hosts, a second table shows them all: their nodes, their store members, and how many log
+    entries each member lags behind. Any problems follow, with their remedies.
 
-    What dies is started again, at once the first time, then after 10 s, 20 s and so on up to 5 min (proxy, runtime and
-    port forwarder after 3 s); REASON says how it ended last. The supervisor does this, and renews certificates: when it
-    is itself stopped, 'ctl up' starts it.
+    A component that exits is restarted, immediately the first time, then after 10 s, 20 s and so on up to 5 min (proxy,
+    runtime and port forwarder after 3 s); REASON shows how it last exited. The supervisor does this, and renews
+    certificates. If the supervisor itself is stopped, 'ctl up' starts it.
     """
     layout = context.layout
     context.note_other_state_dir()
@@ -52,25 +52,25 @@ def status(context: Context) -> None:
         settings = read_settings(layout)
         rows = asyncio.run(_rows(layout, components(layout, settings)))
         if any(row[1] != "Stopped" for row in rows):
-            rows += _forwarder(layout) if layout.rootless.exists() else []
-            rows.append(_supervisor(layout, settings))
+            rows += _forwarder_rows(layout) if layout.rootless.exists() else []
+            rows.append(_supervisor_row(layout, settings))
             rows[:0] = [asyncio.run(_etcd(layout, settings))] if settings.store else []
-            rows[:0] = [_foreign(settings)] if settings.runtime else []
+            rows[:0] = [_external_runtime_row(settings)] if settings.runtime else []
         cli.echo(render(HEADER, rows), nl=False)
         if not is_local(settings.node_ip):
-            cli.echo(f"\nthis machine has lost its address {settings.node_ip}: 'ctl up' goes on with the new one.")
-        everyone = asyncio.run(machines(layout))
-        if table := overview.rows(everyone, time.time()):
+            cli.echo(f"\nthis host has lost its address {settings.node_ip}: 'ctl up' switches to the new one.")
+        hosts = asyncio.run(machines(layout))
+        if table := overview.rows(hosts, time.time()):
             cli.echo("")
             cli.echo(render(overview.HEADER, table), nl=False)
-            for sentence in overview.advice(everyone):
+            for sentence in overview.advice(hosts):
                 cli.echo(f"\n{sentence}.")
     if any(row[1] != "Healthy" for row in rows):
         raise Failure(1)
 
 
 async def machines(layout: Layout) -> list[overview.Machine]:
-    """All machines of the cluster, as far as its API servers answer."""
+    """All hosts of the cluster, as far as its API servers respond."""
     settings = read_settings(layout)
     servers = api_servers(layout, settings)
     members = await asyncio.gather(*(_member(layout, server) for server in servers))
@@ -95,7 +95,7 @@ async def _nodes(layout: Layout, settings: Settings, working: Sequence[str]) -> 
 
 
 async def _names(layout: Layout, settings: Settings) -> dict[str, str]:
-    """The names of the store's members by their hosts, if this machine has one of them."""
+    """The names of the store's members by their hosts, if this host has one of them."""
     from ctl.local.machines.members import connect
     from raftstore.errors import EtcdError
 
@@ -103,13 +103,15 @@ async def _names(layout: Layout, settings: Settings) -> dict[str, str]:
         return {}
     try:
         async with connect(layout, settings) as store:
-            return {urlsplit(url).hostname or "": each.name for each in await store.list() for url in each.peerURLs}
+            return {
+                urlsplit(url).hostname or "": member.name for member in await store.list() for url in member.peerURLs
+            }
     except EtcdError:
         return {}
 
 
 async def _member(layout: Layout, server: str) -> overview.Member | None:
-    """The store's member beside an API server; None if that does not answer."""
+    """The store member next to an API server; None if the server does not respond."""
     from raftstore.client import Client, errors
 
     try:
@@ -127,57 +129,61 @@ async def _member(layout: Layout, server: str) -> overview.Member | None:
     )
 
 
-async def _rows(layout: Layout, everyone: list[Component]) -> list[tuple[str, ...]]:
-    past = supervision.history(layout)
-    return list(await asyncio.gather(*(_row(layout, each, past.get(each.name, {})) for each in everyone)))
+async def _rows(layout: Layout, all_components: list[Component]) -> list[tuple[str, ...]]:
+    history = supervision.history(layout)
+    return list(
+        await asyncio.gather(
+            *(_row(layout, component, history.get(component.name, {})) for component in all_components)
+        )
+    )
 
 
-async def _row(layout: Layout, component: Component, past: Mapping[str, Any]) -> tuple[str, ...]:
+async def _row(layout: Layout, component: Component, history: Mapping[str, Any]) -> tuple[str, ...]:
     process = processes.find(component, layout)
     if process is None:
-        return _cells(component, stopped(past), None, past)
+        return _cells(component, stopped(history), None, history)
     is_serving, problem = await asyncio.gather(
         is_healthy(component, layout), certificates.served_problem(component, layout)
     )
     if problem:
-        return (*_cells(component, "Unhealthy", process, past)[:-1], problem)
+        return (*_cells(component, "Unhealthy", process, history)[:-1], problem)
     if is_serving and component.name == "store" and (trouble := await disk_trouble(component, layout)):
-        return (*_cells(component, "Unhealthy", process, past)[:-1], trouble)
-    return _cells(component, "Healthy" if is_serving else "Unhealthy", process, past)
+        return (*_cells(component, "Unhealthy", process, history)[:-1], trouble)
+    return _cells(component, "Healthy" if is_serving else "Unhealthy", process, history)
 
 
-def _foreign(settings: Settings) -> tuple[str, ...]:
-    """The row of a runtime that is not ours."""
+def _external_runtime_row(settings: Settings) -> tuple[str, ...]:
+    """The row of an external runtime."""
     from ctl.local.running.foreign import health
 
-    is_healthy, what = health(settings.runtime)
-    return ("runtime", "Healthy" if is_healthy else "Unhealthy", "-", "-", "-", settings.runtime, "-", what)
+    is_healthy, detail = health(settings.runtime)
+    return ("runtime", "Healthy" if is_healthy else "Unhealthy", "-", "-", "-", settings.runtime, "-", detail)
 
 
 async def _etcd(layout: Layout, settings: Settings) -> tuple[str, ...]:
-    """The row of an etcd cluster that is the store."""
+    """The row of an external etcd cluster."""
     from ctl.local.etcd.access import health
 
-    is_healthy, what = await health(layout, settings)
-    return ("store", "Healthy" if is_healthy else "Unhealthy", "-", "-", "-", settings.store, "-", what)
+    is_healthy, detail = await health(layout, settings)
+    return ("store", "Healthy" if is_healthy else "Unhealthy", "-", "-", "-", settings.store, "-", detail)
 
 
-def _forwarder(layout: Layout) -> list[tuple[str, ...]]:
-    """The rows of the port forwarder of a cluster without root, and of pasta or slirp4netns."""
-    holder = read_record(layout).pid
-    words = ["-m", "ctl.outside", str(holder)]
-    pid = next((pid for pid in processes.pids() if list(processes.command_line(pid)[2:5]) == words), 0)
-    helpers = [("forwarder", pid, outside.history(holder, layout.logs))]
+def _forwarder_rows(layout: Layout) -> list[tuple[str, ...]]:
+    """The rows of the port forwarder of a rootless cluster, and of pasta or slirp4netns."""
+    keeper_pid = read_record(layout).pid
+    args = ["-m", "ctl.outside", str(keeper_pid)]
+    pid = next((pid for pid in processes.pids() if list(processes.command_line(pid)[2:5]) == args), 0)
+    helpers = [("forwarder", pid, outside.history(keeper_pid, layout.logs))]
     if uplink := outside.uplink(layout.logs):
         helpers.append((uplink["name"], uplink["pid"], uplink))
     rows = []
-    for name, pid, past in helpers:
+    for name, pid, history in helpers:
         process = processes.identify(pid) if pid else None
-        rows.append(_cells(Component(name, (), "-", Probe.GRPC), "Healthy" if process else "BackOff", process, past))
+        rows.append(_cells(Component(name, (), "-", Probe.GRPC), "Healthy" if process else "BackOff", process, history))
     return rows
 
 
-def _supervisor(layout: Layout, settings: Settings) -> tuple[str, ...]:
+def _supervisor_row(layout: Layout, settings: Settings) -> tuple[str, ...]:
     process = supervision.running(layout)
     if process and (problem := certificates.renewal_problem(layout, settings)):
         return (*_cells(supervision.supervisor(layout), "Unhealthy", process, {})[:-1], problem)
@@ -185,23 +191,23 @@ def _supervisor(layout: Layout, settings: Settings) -> tuple[str, ...]:
 
 
 def _cells(
-    component: Component, status: str, process: processes.Process | None, past: Mapping[str, Any]
+    component: Component, status: str, process: processes.Process | None, history: Mapping[str, Any]
 ) -> tuple[str, ...]:
     pid, uptime, memory = "-", "-", "-"
     if process is not None:
         pid, uptime = str(process.pid), human_duration(process.uptime_s())
         memory = f"{process.memory_bytes() / (1 << 20):.1f}Mi"
-    return (component.name, status, pid, uptime, memory, component.address, *ends(past, time.time()))
+    return (component.name, status, pid, uptime, memory, component.address, *ends(history, time.time()))
 
 
-def stopped(past: Mapping[str, Any]) -> str:
-    """The status of a component that does not run: stopped, or about to be restarted. Pure."""
-    wait_s = past.get("starts_in_s")
+def stopped(history: Mapping[str, Any]) -> str:
+    """The status of a component that is not running: stopped, or about to be restarted. Pure."""
+    wait_s = history.get("starts_in_s")
     return "Stopped" if wait_s is None else f"BackOff ({human_duration(wait_s)})"
 
 
-def ends(past: Mapping[str, Any], now: float) -> tuple[str, str]:
-    """How often a component was restarted, and how it last ended. Pure."""
-    if not past.get("reason"):
+def ends(history: Mapping[str, Any], now: float) -> tuple[str, str]:
+    """How often a component was restarted, and how it last exited. Pure."""
+    if not history.get("reason"):
         return "0", ""
-    return str(past["restarts"]), f"{human_duration(max(0.0, now - past['ended_at']))} ago: {past['reason']}"
+    return str(history["restarts"]), f"{human_duration(max(0.0, now - history['ended_at']))} ago: {history['reason']}"

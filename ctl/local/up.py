@@ -1,4 +1,4 @@
-"""``ctl up``: start the cluster of the state directory, or the components that are missing."""
+"""``ctl up``: starts the cluster of the state directory, or any of its components that are stopped."""
 
 import asyncio
 import json
@@ -62,7 +62,7 @@ if TYPE_CHECKING:
     "--control-plane-ip",
     type=IPv4Address,
     metavar="ADDRESS",
-    help="New address of a control plane, if this machine finds none where they were.",
+    help="New address of a control plane, if none is reachable at its previous address.",
 )
 @flags("lan", "encrypt")
 @etcd.options
@@ -72,27 +72,27 @@ if TYPE_CHECKING:
     "--boot/--no-boot",
     "at_boot",
     default=None,
-    help="Also start the cluster when this machine boots, by systemd (default not).",
+    help="Also start the cluster when this host boots, using systemd (default off).",
 )
 @as_root("ctl up", begins=True)
 def up(
-    context: Context, at_boot: bool | None, kubeconfig: bool | None, keep_context: bool | None, **asked: Any
+    context: Context, at_boot: bool | None, kubeconfig: bool | None, keep_context: bool | None, **requested: Any
 ) -> None:
-    """Start the cluster of the state directory, or what is missing of it, and wait until it is healthy.
+    """Start the cluster, or any of its components that are stopped, and wait until it is healthy.
 
-    Running it again is safe: it starts only what does not run. Choices made by flags are kept for the next time.
+    Running it again is safe: it starts only what is not running. Flags are remembered for the next time.
     """
-    began = time.monotonic()
+    started_at = time.monotonic()
     layout = context.layout
-    files = etcd.taken_out(asked)
-    control_plane_ip = asked.pop("control_plane_ip")
-    asked["runtime"] = foreign.chosen(layout, context.runtime_flag)
-    etcd.check_choice(layout, asked["store"])
-    chosen = settle(layout, **asked)  # reports wrong flags before anything is created
-    if why := moving.lan_objection(layout, chosen):
-        if asked["lan"] is not None:
-            raise LabError(why)
-        cli.echo(f"warning: {why}", err=True)  # the machine is in another network now
+    files = etcd.taken_out(requested)
+    control_plane_ip = requested.pop("control_plane_ip")
+    requested["runtime"] = foreign.chosen(layout, context.runtime_flag)
+    etcd.check_choice(layout, requested["store"])
+    chosen = settle(layout, **requested)  # reports wrong flags before anything is created
+    if reason := moving.lan_objection(layout, chosen):
+        if requested["lan"] is not None:
+            raise LabError(reason)
+        cli.echo(f"warning: {reason}", err=True)  # the host is in another network now
     if control_plane_ip:
         moving.add_control_plane(layout, str(control_plane_ip))
     if chosen.runtime:
@@ -101,7 +101,7 @@ def up(
         mark.check(layout, chosen, files)
     supervision.interrupt(layout)
     with warned_of(layout), exclusive(layout):
-        settings, obstacle = gateway.decide(layout, settle(layout, **asked), asked["rest"])
+        settings, obstacle = gateway.decide(layout, settle(layout, **requested), requested["rest"])
         check_ranges(layout, settings)
         if settings.store:
             etcd.place(layout.pki, settings, files)
@@ -109,10 +109,10 @@ def up(
             if files and find(api := apiserver(layout, settings), layout):  # it has read the old ones
                 asyncio.run(renew(layout, settings, [api], cli.echo))
             changed = bring_up(layout, settings, cli.echo)
-        if asked["lan"] is not None and not settings.joined:
+        if requested["lan"] is not None and not settings.joined:
             asyncio.run(moving.share_lan(layout, settings))
     if changed:
-        _tell(layout, settings, time.monotonic() - began)
+        _print_summary(layout, settings, time.monotonic() - started_at)
     else:
         cli.echo(f"already up ({layout.state_dir})")
     if obstacle:
@@ -121,7 +121,7 @@ def up(
         cli.echo(line)
 
 
-def _tell(layout: Layout, settings: Settings, took_s: float) -> None:
+def _print_summary(layout: Layout, settings: Settings, took_s: float) -> None:
     names = ", ".join(node.name for node in nodes(settings))
     ready = f"node {names} is Ready" if settings.nodes == 1 else f"nodes {names} are Ready"
     if not settings.has_node:
@@ -129,50 +129,50 @@ def _tell(layout: Layout, settings: Settings, took_s: float) -> None:
         cli.echo(f"warning: the cluster has no node ('ctl up --hollow 1' simulates one): {NO_CONTAINERS}", err=True)
     cli.echo(f"up in {took_s:.1f} s; {ready}")
     cli.echo(f"logs   {layout.logs}/COMPONENT.log")
-    cli.echo(f"config {layout.config} (ctl finds it by itself)")
+    cli.echo(f"config {layout.config} (ctl finds it automatically)")
 
 
 @contextmanager
-def boot_settled(layout: Layout, asked: bool | None) -> Iterator[None]:
-    """Install or remove the systemd unit, as ``asked``; None changes nothing. Raises LabError.
+def boot_settled(layout: Layout, enable: bool | None) -> Iterator[None]:
+    """Install or remove the systemd unit, as ``enable`` requests; None changes nothing. Raises LabError.
 
     If a cluster does not come up the first time, remove the unit again.
     """
     was_installed = boot.is_installed(layout)
     program = supervision.supervisor(layout).argv
-    if asked or (was_installed and asked is None and not boot.is_current(layout, program)):
+    if enable or (was_installed and enable is None and not boot.is_current(layout, program)):
         boot.install(layout, program)
-        if asked:
+        if enable:
             boot.write_environment(layout, os.environ)
-        if asked and boot.IS_USERS:
+        if enable and boot.IS_USERS:
             cli.echo("note: the cluster starts when you log in; after 'loginctl enable-linger', at boot", err=True)
-    elif asked is False and was_installed:
+    elif enable is False and was_installed:
         supervision.stop(layout)  # a supervisor without systemd replaces it
         boot.remove(layout)
     try:
         yield
     except BaseException:
-        if asked and not was_installed:
+        if enable and not was_installed:
             supervision.stop(layout)
             boot.remove(layout)
         raise
 
 
-def bring_up(layout: Layout, settings: Settings, say: Say, old: Sequence[Component] | None = None) -> bool:
+def bring_up(layout: Layout, settings: Settings, report: Say, old: Sequence[Component] | None = None) -> bool:
     """Start what is missing, and restart what is ``old``: by default the components with flags of another version.
 
     Returns False if everything was up already. Raises LabError, and then leaves what ran before unchanged.
     """
     if settings.wireguard and layout.rootless.exists():
-        raise LabError("a machine without root cannot encrypt traffic: use root here, or a cluster without --encrypt")
+        raise LabError("a rootless host cannot encrypt traffic: use root here, or a cluster without --encrypt")
     if settings.wireguard:
         wireguard.check_kernel()
-    moving.make_way(layout, settings, say)
-    wanted = components(layout, settings)
-    absent = missing(layout, wanted)
-    if old is None and (old := outdated(layout, wanted)):
+    moving.make_way(layout, settings, report)
+    desired = components(layout, settings)
+    absent = missing(layout, desired)
+    if old is None and (old := outdated(layout, desired)):
         with alone(layout, settings):
-            return bring_up(layout, settings, say, old)
+            return bring_up(layout, settings, report, old)
     check_room(absent)
     if settings.runtime:
         check_network(runtime(layout, settings, nodes(settings)[0]))
@@ -184,16 +184,16 @@ def bring_up(layout: Layout, settings: Settings, say: Say, old: Sequence[Compone
     if settings.joined and not settings.is_guest:
         _renew_worker(layout, settings)
     if settings.joined and absent and not settings.is_guest:
-        moving.check_place(layout, settings, say)
+        moving.check_place(layout, settings, report)
     try:
         prepare(layout, settings)
         with supervision.present(layout):
-            if not settings.joined:  # else another machine's cluster has signed the certificates
+            if not settings.joined:  # otherwise the joined cluster has signed the certificates
                 ensure_pki(layout.pki, settings)
             if renewed := overdue.keys() - overdue_files(layout, settings).keys():
-                say(f"renewed {len(renewed)} certificate{'s' if len(renewed) > 1 else ''}")
+                report(f"renewed {len(renewed)} certificate{'s' if len(renewed) > 1 else ''}")
             if keys := protect(layout.pki):
-                say(f"warning: only root may read these keys now, but others could: {', '.join(map(str, keys))}")
+                report(f"warning: only root may read these keys now, but others could: {', '.join(map(str, keys))}")
             if settings.wireguard:
                 wireguard.ensure_key(layout.wireguard_key)
             if settings.tokens:
@@ -203,19 +203,21 @@ def bring_up(layout: Layout, settings: Settings, say: Say, old: Sequence[Compone
             if settings.store:
                 asyncio.run(enter(layout, settings))
             if old:
-                say("another version of knarr runs here: its components are started anew, one by one; pods go on")
+                report(
+                    "another version of knarr is running here: restarting its components one by one; pods keep running"
+                )
             if settings.is_guest:
                 kubeadm.certify_address(layout, settings)
                 write_configs(layout, settings)  # its components read the config
             supervision.warm(layout, [*absent, *old])
-            asyncio.run(_converge(layout, settings, say, old))
+            asyncio.run(_converge(layout, settings, report, old))
             for name in ("store.crt", "store.key"):  # the store of older versions had them, and nothing renews them
                 (layout.pki / name).unlink(missing_ok=True)
             write_configs(layout, settings)
             for problem in () if settings.joined else renew_logins(layout, settings):
-                say(f"warning: {problem}")
-            supervision.keep(layout, settings, wanted)
-            supervision.expect(layout, settings, is_due=not _is_known(layout, settings, say))
+                report(f"warning: {problem}")
+            supervision.keep(layout, settings, desired)
+            supervision.expect(layout, settings, is_due=not _announce_address(layout, settings, report))
     except* LabError as group:
         text = "; ".join(str(err) for err in group.exceptions)
         raise LabError(members.DELETED if members.REMOVED in text else text) from group
@@ -234,12 +236,14 @@ def _renew_worker(layout: Layout, settings: Settings) -> None:
         raise LabError(f"cannot renew the certificates of this node: {err}") from err
 
 
-def _is_known(layout: Layout, settings: Settings, say: Say) -> bool:
-    """Tell the other machines this one's new address. Returns whether all know it, and then forgets the former ones."""
+def _announce_address(layout: Layout, settings: Settings, report: Say) -> bool:
+    """Notify the other hosts of this one's new address. Returns whether all know it, and then drops the former ones."""
     if not settings.moved_from:
         return True
-    if not settings.joined and (silent := asyncio.run(moving.tell_nodes(layout, settings))):
-        say(f"no answer from {' and '.join(silent)}: the supervisor goes on telling them this machine's new address")
+    if not settings.joined and (unreachable := asyncio.run(moving.tell_nodes(layout, settings))):
+        report(
+            f"no response from {' and '.join(unreachable)}: the supervisor keeps sending them this host's new address"
+        )
         return False
     write_settings(layout, replace(settings, moved_from=""))
     return True
@@ -252,8 +256,8 @@ def write_configs(layout: Layout, settings: Settings) -> None:
     """
     _write_config(layout, layout.config, settings.address("apiserver"))
     if settings.rest:
-        marks = extension(settings.address("apiserver"), layout.state_dir)
-        _write_config(layout, layout.kubeconfig, f"https://{settings.address('rest')}", marks)
+        extensions = extension(settings.address("apiserver"), layout.state_dir)
+        _write_config(layout, layout.kubeconfig, f"https://{settings.address('rest')}", extensions)
     elif settings.is_guest:
         _write_config(layout, layout.kubeconfig, settings.joined)
     else:
@@ -268,27 +272,27 @@ def _write_config(layout: Layout, path: Path, server: str, marks: Sequence[Any] 
     replace_file(path, json.dumps(config, indent=2) + "\n", 0o600)
 
 
-async def _converge(layout: Layout, settings: Settings, say: Say, old: Sequence[Component]) -> None:
-    began = int(time.time())
-    await renew(layout, settings, old, say)
-    renewed = [each.name for each in old]
+async def _converge(layout: Layout, settings: Settings, report: Say, old: Sequence[Component]) -> None:
+    started_at = int(time.time())
+    await renew(layout, settings, old, report)
+    renewed = [component.name for component in old]
 
     async def nodes_are_ready(started: Sequence[str]) -> None:
         async with asyncio.TaskGroup() as tasks:
             for node in nodes(settings) if settings.has_node else ():
-                since_s = began if node.kubelet in (*started, *renewed) else 0
+                since_s = started_at if node.kubelet in (*started, *renewed) else 0
                 tasks.create_task(wait_for_node(layout, settings, node, since_s))
 
         if not settings.joined:
             await members.announce(layout, settings)
 
-    async def rest(started: Sequence[str]) -> None:
-        is_new = settings.has_members and await members.settle_own(layout, settings, say)
+    async def start_remaining(started: Sequence[str]) -> None:
+        is_new = settings.has_members and await members.settle_own(layout, settings, report)
         if several and started:  # a node may have missed new images: copy them before its kubelet starts pods
-            runtimes = [node.files(layout).runtime_endpoint for node in everyone]
+            runtimes = [node.files(layout).runtime_endpoint for node in all_nodes]
             await catch_up(runtimes[0], runtimes[1:], layout.kubelet / "pulled-images")
         try:
-            await converge(layout, components(layout, settings), say, nodes_are_ready, supervision.launch_patiently)
+            await converge(layout, components(layout, settings), report, nodes_are_ready, supervision.launch_patiently)
         except BaseException:
             if is_new:  # remove the member while it runs: a cluster of two cannot do so without its vote
                 with suppress(EtcdError):
@@ -296,19 +300,19 @@ async def _converge(layout: Layout, settings: Settings, say: Say, old: Sequence[
                         await members.remove(others, settings.node_name, settings.store_peer)
             raise
 
-    everyone = nodes(settings)
-    several = len(everyone) > 1
+    all_nodes = nodes(settings)
+    several = len(all_nodes) > 1
     if settings.runtime and listens(str(layout.runtime_socket)):  # 'ctl image' was used before
         try:
             await catch_up(layout.runtime_endpoint, [settings.runtime])
-        except CtlError as err:  # the cluster can do without
-            say(f"warning: {err}")
-    first = [runtime(layout, settings, node) for node in everyone] if several else []
+        except CtlError as err:  # the cluster works without these images
+            report(f"warning: {err}")
+    first = [runtime(layout, settings, node) for node in all_nodes] if several else []
     first += [store(layout, settings)] if settings.has_members else []  # the API server needs a member that may vote
     if first:
-        await converge(layout, first, say, rest, supervision.launch_patiently)
+        await converge(layout, first, report, start_remaining, supervision.launch_patiently)
     else:
-        await rest(())
+        await start_remaining(())
 
 
 async def wait_for_node(layout: Layout, settings: Settings, node: Node, since_s: int) -> None:
@@ -325,19 +329,19 @@ async def wait_for_node(layout: Layout, settings: Settings, node: Node, since_s:
             with waiting_for(f"node {node.name} to become Ready", layout.log(node.kubelet)):
                 await patiently(ready, lambda: find(agent, layout), HEALTH_DEADLINE_S)
         except (TimeoutError, errors.ApiError) as err:
-            why = f": {err}" if str(err) else f" after {HEALTH_DEADLINE_S:.0f} s"
+            reason = f": {err}" if str(err) else f" after {HEALTH_DEADLINE_S:.0f} s"
             log = layout.log(node.kubelet)
             tail = "".join(f"\n  | {line}" for line in log_tail(log))
-            raise LabError(f"node {node.name} is not Ready{why}; {log} ends so:{tail}") from err
+            raise LabError(f"node {node.name} is not Ready{reason}; the last lines of {log}:{tail}") from err
 
 
 async def _until_ready(client: "Client", node: str, since_s: int) -> None:
-    while not await _turns_ready(client, node, since_s):
+    while not await _watch_until_ready(client, node, since_s):
         pass
 
 
-async def _turns_ready(client: "Client", node: str, since_s: int) -> bool:
-    """Watch the node until it is Ready. Returns False if the server ends the watch first."""
+async def _watch_until_ready(client: "Client", node: str, since_s: int) -> bool:
+    """Watch the node until it is Ready. Returns False if the server closes the watch first."""
     from protos.k8s import core_v1_pb2 as core
 
     async with aclosing(client.watch(core.Node, field_selector=f"metadata.name={node}")) as events:

@@ -1,1 +1,1 @@
-"""``ctl metrics``: the metrics of all components in one place, for people, Prometheus and Grafana."""
+"""``ctl metrics``: the metrics of all components in one place, for users, Prometheus and Grafana."""

@@ -1,4 +1,4 @@
-"""``ctl metrics``: reads the metrics of this machine's components, or prints configurations that do."""
+"""``ctl metrics``: prints the metrics of this host's components, or configurations for Prometheus and Grafana."""
 
 import json
 from urllib.error import URLError
@@ -18,10 +18,10 @@ TIMEOUT_S = 10.0
 
 @cli.command()
 @cli.argument("component", default="")
-@cli.option("--prometheus", is_flag=True, help="Print a configuration with which Prometheus collects them.")
+@cli.option("--prometheus", is_flag=True, help="Print a Prometheus configuration that scrapes them.")
 @cli.option("--grafana", is_flag=True, help="Print a dashboard that shows them in Grafana.")
 def metrics(context: Context, component: str, prometheus: bool, grafana: bool) -> None:
-    """Print the metrics of all components of this machine, or of one, in Prometheus' text format."""
+    """Print the metrics of all components of this host, or of one, in Prometheus' text format."""
     if component:
         refuse_with("a component", {"--prometheus": prometheus, "--grafana": grafana})
     if grafana:
@@ -33,21 +33,21 @@ def metrics(context: Context, component: str, prometheus: bool, grafana: bool) -
     endpoints = [*targets(components(layout, read_settings(layout)))]
     if prometheus:
         return cli.echo(scrape_config(endpoints, layout.admin_tls(), store_tls(layout)), nl=False)
-    chosen = [each for each in endpoints if component in ("", each.component)]
+    chosen = [target for target in endpoints if component in ("", target.component)]
     if not chosen:
         raise CtlError(
             f"no component {component!r} has metrics: use one of {', '.join({e.component: 0 for e in endpoints})}"
         )
     failed = False
-    for each in chosen:
-        tls = (store_tls(layout) if each.job == "store" else layout.admin_tls()).client_context(("http/1.1",))
-        cli.echo(f"# {each.component}: {each.url}")
+    for target in chosen:
+        tls = (store_tls(layout) if target.job == "store" else layout.admin_tls()).client_context(("http/1.1",))
+        cli.echo(f"# {target.component}: {target.url}")
         try:
-            direct = build_opener(ProxyHandler({}), HTTPSHandler(context=tls))  # a proxy cannot reach this machine
-            with direct.open(each.url, timeout=TIMEOUT_S) as answer:
-                cli.echo(answer.read().decode())
+            direct = build_opener(ProxyHandler({}), HTTPSHandler(context=tls))  # a proxy cannot reach this host
+            with direct.open(target.url, timeout=TIMEOUT_S) as response:
+                cli.echo(response.read().decode())
         except (URLError, TimeoutError) as err:
-            cli.echo(f"{each.component} does not answer: {err}", err=True)
+            cli.echo(f"{target.component} does not respond: {err}", err=True)
             failed = True
     if failed:
         raise Failure(1)

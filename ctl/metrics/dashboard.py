@@ -7,7 +7,7 @@ WIDTH, HEIGHT, COLUMNS = 8, 7, 3
 
 
 def quantile(metric: str, by: str = "") -> str:
-    """The query for the value that 99 % of the durations in a histogram do not exceed."""
+    """The query for the 99th percentile of a histogram."""
     return f"histogram_quantile(0.99, sum by (le{', ' * bool(by)}{by}) (rate({metric}_bucket[$__rate_interval])))"
 
 
@@ -21,14 +21,14 @@ PANELS = (
     ("Nodes", "short", "sum by (ready) (knarr_nodes)", "ready: {{ready}}"),
     ("Requests to the API", "reqps", rate("apiserver_request_total", "verb"), "{{verb}}"),
     ("Refused and failed requests", "reqps", rate('apiserver_request_total{code=~"4..|5.."}', "code"), "{{code}}"),
-    ("Time of a request, 99 %", "s", quantile("apiserver_request_duration_seconds", "verb"), "{{verb}}"),
+    ("Request latency, p99", "s", quantile("apiserver_request_duration_seconds", "verb"), "{{verb}}"),
     ("Pods scheduled", "ops", rate("scheduler_schedule_attempts_total", "result"), "{{result}}"),
-    ("Time of a decision, 99 %", "s", quantile("scheduler_scheduling_algorithm_duration_seconds"), "decision"),
-    ("Work that controllers have left", "short", "sum by (name) (workqueue_depth)", "{{name}}"),
-    ("Time to write to the store's disk, 99 %", "s", quantile("etcd_disk_wal_fsync_duration_seconds"), "fsync"),
+    ("Scheduling latency, p99", "s", quantile("scheduler_scheduling_algorithm_duration_seconds"), "decision"),
+    ("Controller work queue depth", "short", "sum by (name) (workqueue_depth)", "{{name}}"),
+    ("Store fsync latency, p99", "s", quantile("etcd_disk_wal_fsync_duration_seconds"), "fsync"),
     ("Size of the store", "bytes", "etcd_mvcc_db_total_size_in_bytes", "{{instance}}"),
     ("Containers started", "ops", rate("containerd_cri_container_start_seconds_count", "instance"), "{{instance}}"),
-    ("Time to start a container, 99 %", "s", quantile("containerd_cri_container_start_seconds"), "start"),
+    ("Container start latency, p99", "s", quantile("containerd_cri_container_start_seconds"), "start"),
     ("Requests to the registry", "reqps", rate("registry_http_requests_total", "handler"), "{{handler}}"),
     (
         "Connections to services",
@@ -37,7 +37,7 @@ PANELS = (
         "{{namespace}}/{{service}}",
     ),
     (
-        "Processors used by pods",
+        "CPU used by pods",
         "short",
         rate('container_cpu_usage_seconds_total{container!=""}', "namespace, pod"),
         "{{namespace}}/{{pod}}",
@@ -48,10 +48,10 @@ PANELS = (
         'sum by (namespace, pod) (container_memory_working_set_bytes{container!=""})',
         "{{namespace}}/{{pod}}",
     ),
-    ("Processors used by components", "short", rate("process_cpu_seconds_total", "job"), "{{job}}"),
+    ("CPU used by components", "short", rate("process_cpu_seconds_total", "job"), "{{job}}"),
     ("Memory used by components", "bytes", "sum by (job) (process_resident_memory_bytes)", "{{job}}"),
 )
-"""Title, unit, query, and the names of its lines."""
+"""Title, unit, query and legend."""
 
 
 def dashboard() -> dict[str, Any]:

@@ -1,1 +1,1 @@
-"""Connects a cluster without root, which has a network namespace of its own, to the machine's network."""
+"""The port forwarder, which connects the network namespace of a rootless cluster to the host's network."""

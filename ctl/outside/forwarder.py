@@ -1,4 +1,4 @@
-"""The forwarder: looks at the ports of the machine and of the cluster, and keeps a relay for each on the other side."""
+"""The port forwarder: lists the ports of the host and of the cluster, and keeps a relay for each on the other side."""
 
 import asyncio
 import json
@@ -27,27 +27,27 @@ log = logging.getLogger(__name__)
 LOOK_S = 0.2
 """How often to list the ports. The kernel does not report that a socket begins to listen."""
 WITHOUT_NETWORK = "192.0.0.8"
-"""The cluster's address if the machine has no default route: the dummy address of RFC 7600."""
+"""The cluster's address if the host has no default route: the dummy address of RFC 7600."""
 LOWEST_PORT = Path("/proc/sys/net/ipv4/ip_unprivileged_port_start")
 
 
-async def serve(namespace: int, holder: int, report: Path, on_ready: Callable[[], None]) -> None:
-    """Connect the network ``namespace`` until the process of the pidfd ``holder`` ends. Raises OSError."""
-    asyncio.get_running_loop().add_reader(holder, os._exit, 0)  # the kernel closes all that this process has made
+async def serve(namespace: int, keeper_pidfd: int, report: Path, on_ready: Callable[[], None]) -> None:
+    """Connect the network ``namespace`` until the process of ``keeper_pidfd`` exits. Raises OSError."""
+    asyncio.get_running_loop().add_reader(keeper_pidfd, os._exit, 0)  # the kernel frees everything this process created
     async with asyncio.TaskGroup() as tasks:
         forwarder = Forwarder(namespace, report, tasks)
-        forwarder.look()
+        forwarder.reconcile()
         on_ready()
         while True:
             await asyncio.sleep(LOOK_S)
             try:
-                forwarder.look()
+                forwarder.reconcile()
             except OSError as err:
                 log.warning("cannot list the ports", extra={"cause": str(err)})
 
 
 class Relays:
-    """The relays on one side. ``plan`` has the port to which each leads, ``refused`` why some are not open."""
+    """The relays on one side. ``plan`` has the target port of each, ``refused`` the reasons why some are not open."""
 
     def __init__(self, side: Side, choose: Choose, tasks: asyncio.TaskGroup) -> None:
         self._side, self._choose, self._tasks = side, choose, tasks
@@ -60,7 +60,7 @@ class Relays:
         """Return the ports on which other programs listen on this side. Raises OSError."""
         return set(sockets.listening(self._diag, {relay.inode for relay in self._open.values()}))
 
-    def follow(self) -> None:
+    def reconcile(self) -> None:
         """Close the relays that ``plan`` does not have, and try to open those that are missing."""
         self.refused = {}
         for port in self._open.keys() - self.plan.keys():
@@ -78,34 +78,39 @@ class Forwarder:
     """The three network namespaces, and the relays between them."""
 
     def __init__(self, namespace: int, report: Path, tasks: asyncio.TaskGroup) -> None:
-        """Give the cluster the machine's addresses and a default route. Raises OSError."""
+        """Give the cluster the host's addresses and a default route. Raises OSError."""
         first = source_for("192.0.2.1")  # TEST-NET-1, which only a default route leads to
-        addresses = [WITHOUT_NETWORK if is_loopback(first) else first, *(str(each.ip) for each in cards())]
+        addresses = [WITHOUT_NETWORK if is_loopback(first) else first, *(str(address.ip) for address in cards())]
         self._shared = list(dict.fromkeys(addresses))
-        self._machine, self._cluster = Side(), Side(lambda: setns(namespace, CLONE_NEWNET))
+        self._host, self._cluster = Side(), Side(lambda: setns(namespace, CLONE_NEWNET))
         self._gateway = Gateway(self._cluster, namespace, self._shared)
         self._published = self._cluster.call(sockets.Published)
-        self._inward = Relays(self._machine, self._into_cluster, tasks)
-        self._outward = Relays(self._cluster, lambda port, client, local: Hop(self._machine, local), tasks)
-        self._outgoing = Relays(self._gateway, self._into_world, tasks)
+        self._inward = Relays(self._host, self._route_to_cluster, tasks)
+        self._outward = Relays(self._cluster, lambda port, client, local: Hop(self._host, local), tasks)
+        self._outgoing = Relays(self._gateway, self._route_to_internet, tasks)
         self._outgoing.plan = {port: port for port in gateway.RELAYS}
         self._seen: object = None
         self._report = report
         self._reported: dict[str, object] = {}
         tasks.create_task(self._gateway.serve_uplink(), name="uplink")
 
-    def look(self) -> None:
+    def reconcile(self) -> None:
         """Bring the relays and the report up to date. Raises OSError."""
-        # A container engine answers on 127.0.0.11:53 without a socket there.
-        names = [Port(each, server, 53) for server in resolver.servers(resolver.read()) for each in sockets.STATES]
-        outside, inside = self._inward.others() | {*names}, self._outward.others() | {*self._published.ports()}
+        # A container engine serves 127.0.0.11:53 without a socket there.
+        names = [
+            Port(protocol, server, 53) for server in resolver.servers(resolver.read()) for protocol in sockets.STATES
+        ]
+        host_ports, cluster_ports = (
+            self._inward.others() | {*names},
+            self._outward.others() | {*self._published.ports()},
+        )
         lowest = int(LOWEST_PORT.read_text())
-        if (outside, inside, lowest) != self._seen:
-            self._seen = outside, inside, lowest
-            self._outward.plan = plan_outward(outside, self._shared)
-            self._inward.plan = plan_inward(inside, {*self._shared} - {WITHOUT_NETWORK}, lowest)
+        if (host_ports, cluster_ports, lowest) != self._seen:
+            self._seen = host_ports, cluster_ports, lowest
+            self._outward.plan = plan_outward(host_ports, self._shared)
+            self._inward.plan = plan_inward(cluster_ports, {*self._shared} - {WITHOUT_NETWORK}, lowest)
         for relays in (self._outward, self._inward, self._outgoing):
-            relays.follow()
+            relays.reconcile()
         ports = [
             {"machine": str(port), "cluster": str(target), "problem": self._inward.refused.get(port, "")}
             for port, target in self._inward.plan.items()
@@ -116,8 +121,8 @@ class Forwarder:
                 replace_file(self._report, json.dumps(report, indent=2) + "\n")
                 self._reported = report
 
-    def _into_cluster(self, port: Port, client: End, local: End) -> Hop:
-        """The cluster sees a client of another machine with its own address, and another user as ``STRANGER``."""
+    def _route_to_cluster(self, port: Port, client: End, local: End) -> Hop:
+        """The cluster sees a client on another host with its own address, and another local user as ``STRANGER``."""
         if (target := self._inward.plan.get(port)) is None:
             raise ConnectionRefusedError
         is_known = local[0] in self._shared or is_loopback(local[0])
@@ -127,8 +132,8 @@ class Forwarder:
         is_stranger = port.protocol == IPPROTO_TCP and is_loopback(target.address) and owner_of(client, local) != 0
         return Hop(self._cluster, (address, target.number), STRANGER if is_stranger else "")
 
-    def _into_world(self, port: Port, client: End, local: End) -> Hop:
-        server = self._gateway.asked(port, client)
+    def _route_to_internet(self, port: Port, client: End, local: End) -> Hop:
+        server = self._gateway.original_destination(port, client)
         if server[0] in (ANY, gateway.ADDRESS) or is_loopback(server[0]):
             raise ConnectionRefusedError
-        return Hop(self._machine, server)
+        return Hop(self._host, server)

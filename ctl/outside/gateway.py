@@ -1,7 +1,7 @@
-"""The router of the cluster's network namespace: a namespace of its own, at the other end of the cluster's ``eth0``.
+"""The router of the cluster's network namespace: a separate namespace, at the other end of the cluster's ``eth0``.
 
-So the cluster routes, filters and masquerades as on any machine. The gateway passes its packets to pasta or
-slirp4netns while one of them runs. Otherwise it leads all TCP and UDP to the forwarder's own relays.
+This lets the cluster route, filter and masquerade as on any host. The gateway passes its packets to pasta or
+slirp4netns while one of them is running. Otherwise it redirects all TCP and UDP to the forwarder's own relays.
 """
 
 import asyncio
@@ -49,7 +49,7 @@ PROGRAMS = {
     "--netns-type path /proc/self/fd/0 tap0",
 }
 """The programs that turn packets into the user's sockets, the preferred one first. Their input is the gateway's
-namespace. Neither forwards ports here, and neither lets pods reach the machine's loopback."""
+namespace. Neither forwards ports here, and neither lets pods reach the host's loopback."""
 START_S = 10.0
 
 
@@ -66,13 +66,15 @@ class Gateway(Side):
         with cluster.call(Netlink) as inner, self.call(Netlink) as own:
             inner.request(links.set_link_up("lo"), links.delete_link(CARD, frozenset({errno.ENODEV})))
             own.request(links.set_link_up("lo"), links.add_veth(LINK, 0, MTU, CARD, b"\x0a\x58\0\0\0\1", namespace))
-            inner.request(*_join(cluster.call(socket.if_nametoindex, CARD), addresses, [ADDRESS]))
+            inner.request(*_configure_link(cluster.call(socket.if_nametoindex, CARD), addresses, [ADDRESS]))
             inner.request(links.add_route(IPv4Address(ADDRESS)))
-            own.request(*_join(self.call(socket.if_nametoindex, LINK), [ADDRESS], addresses), *_keep_replies())
+            own.request(
+                *_configure_link(self.call(socket.if_nametoindex, LINK), [ADDRESS], addresses), *_keep_replies()
+            )
         self._use("")
 
-    def asked(self, port: Port, client: End) -> End:
-        """Return the address that a client of the relay on ``port`` has asked for. Raises OSError."""
+    def original_destination(self, port: Port, client: End) -> End:
+        """Return the original destination of a client of the relay on ``port``. Raises OSError."""
         return conntrack.asked_by(self._filter, port.protocol, client, (ADDRESS, PORT))
 
     async def serve_uplink(self) -> None:
@@ -80,7 +82,7 @@ class Gateway(Side):
         for name in filter(shutil.which, PROGRAMS):
             failures = 0
             while True:
-                began = time.monotonic()
+                started = time.monotonic()
                 try:
                     await self._run(name)
                 except OSError as err:
@@ -89,7 +91,7 @@ class Gateway(Side):
                 self._use("")
                 if not self.uplink:  # it has never worked
                     break
-                restarts, failures = self.uplink["restarts"] + 1, failures_after(failures, time.monotonic() - began)
+                restarts, failures = self.uplink["restarts"] + 1, failures_after(failures, time.monotonic() - started)
                 self.uplink = {"name": name, "pid": 0, "restarts": restarts, "reason": reason, "ended_at": time.time()}
                 await asyncio.sleep(backoff_s(failures, BACKOFF_SHORT_S))
 
@@ -98,11 +100,11 @@ class Gateway(Side):
         self.program = program
 
     async def _run(self, name: str) -> None:
-        """Route through a program once it has made a default route. Raises OSError when it ends."""
-        ends_with_us = partial(libc, "prctl", PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0)
+        """Route through a program once it has added a default route. Raises OSError when it exits."""
+        set_parent_death_signal = partial(libc, "prctl", PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0)
         with self.call(Path("/proc/thread-self/ns/net").open) as namespace:
             program = await asyncio.create_subprocess_exec(
-                name, *PROGRAMS[name].split(), stdin=namespace, stdout=DEVNULL, preexec_fn=ends_with_us
+                name, *PROGRAMS[name].split(), stdin=namespace, stdout=DEVNULL, preexec_fn=set_parent_death_signal
             )
         try:
             async with asyncio.timeout(START_S):
@@ -119,7 +121,7 @@ class Gateway(Side):
                 await program.wait()
 
 
-def _join(index: int, own: Sequence[str], others: Sequence[str]) -> list[Request]:
+def _configure_link(index: int, own: Sequence[str], others: Sequence[str]) -> list[Request]:
     """Bring a device up with the addresses ``own``, and route the addresses ``others`` to it."""
     return [
         links.set_link_up(index),
@@ -134,7 +136,7 @@ def _join(index: int, own: Sequence[str], others: Sequence[str]) -> list[Request
 def _keep_replies() -> list[Request]:
     """``ip rule add fwmark 1 table 1; ip route add local default dev lo table 1``
 
-    The forwarder connects to the cluster with the addresses of clients on other machines, and has to get the replies.
+    The forwarder connects to the cluster with the addresses of clients on other hosts, and has to get the replies.
     """
     rule = struct.pack("=8BI", socket.AF_INET, 0, 0, 0, LOCAL_TABLE, 0, 0, TO_TABLE, 0) + attr(FRA_FWMARK, MARK)
     return [
@@ -165,7 +167,10 @@ def _rules(is_relayed: bool) -> list[Request]:
             nft.add_base_chain(TABLE, "replies", "filter", nft.PRE_ROUTING, -150),
             nft.add_rule(TABLE, "replies", *from_cluster, *nft.match_reply(), *nft.change_mark(0, MARK)),
             nft.add_base_chain(TABLE, "relayed", "nat", nft.PRE_ROUTING, -100),
-            *(nft.add_rule(TABLE, "relayed", *from_cluster, *nft.match_protocol(each), *to_relay) for each in relayed),
+            *(
+                nft.add_rule(TABLE, "relayed", *from_cluster, *nft.match_protocol(protocol), *to_relay)
+                for protocol in relayed
+            ),
             nft.add_base_chain(TABLE, "routed", "nat", nft.POST_ROUTING, 100),
             nft.add_rule(TABLE, "routed", *nft.match_device("out", LINK, equal=False), nft.masquerade()),
         ]

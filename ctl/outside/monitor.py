@@ -1,4 +1,4 @@
-"""Keeps the forwarder running: ``python -I -S monitor.py HOLDER REPORT RESTARTS``.
+"""Keeps the port forwarder running: ``python -I -S monitor.py KEEPER_PID REPORT RESTARTS``.
 
 The cluster's supervisor cannot do this: it runs in the cluster's network namespace, and may not leave it. Three locks
 coordinate the monitor with commands, and work on a full disk:
@@ -23,17 +23,17 @@ ADOPTED_POLL_S = 0.5
 
 
 class Monitor:
-    """Starts forwarders for the namespaces of the process ``holder``, and exits with it."""
+    """Starts forwarders for the namespaces of the process ``keeper_pid``, and exits with it."""
 
-    def __init__(self, holder: int, report: str, restarts: str) -> None:
+    def __init__(self, keeper_pid: int, report: str, restarts: str) -> None:
         from knarr.linux import compat  # run as a script, this module can import others only once sys.path is set
 
-        self._holder, self._report, self._restarts_file = holder, report, restarts
-        self._holder_fd = compat.pidfd_open(holder)
+        self._keeper_pid, self._report, self._restarts_file = keeper_pid, report, restarts
+        self._keeper_pidfd = compat.pidfd_open(keeper_pid)
         self._log = os.open("/proc/self/fd/2", os.O_WRONLY | os.O_APPEND)  # a lock of our own needs a new descriptor
 
     def run(self) -> None:
-        """Run until the holder exits."""
+        """Run until the namespace keeper exits."""
         from ctl.supervisor import children, rules
         from ctl.supervisor.part import end_of, reason_of
 
@@ -47,9 +47,9 @@ class Monitor:
             fcntl.flock(self._log, fcntl.LOCK_UN)
             code = self._wait_for_exit(pid)
             fcntl.flock(self._log, fcntl.LOCK_EX)
-            end = "ended with an unknown exit code" if code is None else end_of(code)
+            outcome = "exited with an unknown code" if code is None else end_of(code)
             restarts, failures = restarts + 1, rules.failures_after(failures, time.monotonic() - started_at)
-            self._record(restarts, reason_of(end, code, children.last_line(log, log_size)))
+            self._record(restarts, reason_of(outcome, code, children.last_line(log, log_size)))
             self._sleep(rules.backoff_s(failures, rules.BACKOFF_SHORT_S))
 
     def _start(self) -> int:
@@ -59,19 +59,19 @@ class Monitor:
         if (namespace := self._lock_network()) is None:
             return 0
         response, ready = os.pipe()
-        argv = [sys.executable, "-P", "-m", "ctl.outside", str(self._holder), self._report]
+        argv = [sys.executable, "-P", "-m", "ctl.outside", str(self._keeper_pid), self._report]
         streams = [(os.POSIX_SPAWN_DUP2, namespace, 0), (os.POSIX_SPAWN_DUP2, ready, 1)]
         pid = compat.spawn_session(argv, os.environ, streams)
         os.close(namespace)  # the forwarder has inherited the lock
         os.close(ready)
         with os.fdopen(response, "rb") as lines:
             if not lines.readline():
-                os.waitid(os.P_PID, pid, os.WEXITED | os.WNOWAIT)  # until then, its lock says that it runs
+                os.waitid(os.P_PID, pid, os.WEXITED | os.WNOWAIT)  # until then, its lock shows it as running
         return pid
 
     def _lock_network(self) -> int | None:
         """Return a locked descriptor of the network namespace; None if a forwarder has the lock."""
-        namespace = os.open(f"/proc/{self._holder}/ns/net", os.O_RDONLY)
+        namespace = os.open(f"/proc/{self._keeper_pid}/ns/net", os.O_RDONLY)
         try:
             fcntl.flock(namespace, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
@@ -86,17 +86,17 @@ class Monitor:
                 self._sleep(ADOPTED_POLL_S)
             os.close(namespace)
             return None
-        status = os.waitpid(pid, 0)[1]  # it exits with the holder, too
+        status = os.waitpid(pid, 0)[1]  # it also exits with the keeper
         self._sleep(0)
         return os.waitstatus_to_exitcode(status)
 
     def _sleep(self, seconds: float) -> None:
-        """Wait, and exit if the holder has."""
-        if select.select([self._holder_fd], [], [], seconds)[0]:
+        """Wait, and exit if the keeper has exited."""
+        if select.select([self._keeper_pidfd], [], [], seconds)[0]:
             sys.exit(0)
 
     def _record(self, restarts: int, reason: str) -> None:
-        history = {"holder": self._holder, "restarts": restarts, "reason": reason, "ended_at": time.time()}
+        history = {"holder": self._keeper_pid, "restarts": restarts, "reason": reason, "ended_at": time.time()}
         with suppress(OSError), open(self._restarts_file, "w") as file:  # noqa: PTH123 - pathlib would take memory
             json.dump(history, file)
 

@@ -1,7 +1,7 @@
-"""Decides which ports of the cluster appear on the machine, and which of the machine in the cluster. Pure.
+"""Decides which ports of the cluster are published on the host, and which ports of the host in the cluster. Pure.
 
-Both have the same addresses, so a port keeps its address and number. There are two exceptions: the machine lacks the
-addresses of load balancers, and a user may not listen on low ports.
+Both have the same addresses, so a port keeps its address and number. There are two exceptions: the host lacks the
+addresses of load balancers, and a user may not listen on privileged ports.
 """
 
 from collections.abc import Collection, Iterable
@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 ANY, LOCALHOST = "0.0.0.0", "127.0.0.1"
 LOAD_BALANCERS = "10.98."
-"""How the addresses of all load balancers begin. On the machine they begin with ``127.98.``."""
+"""The prefix of all load balancer addresses. On the host it becomes ``127.98.``."""
 SHIFT = 20_000
 """The number that is added to a port on which the user may not listen."""
 
@@ -31,7 +31,7 @@ def is_loopback(address: str) -> bool:
 
 
 def plan_inward(listening: Iterable[Port], shared: Collection[str], lowest: int) -> dict[Port, Port]:
-    """Return the ports to open on the machine, each with the cluster's port to which it leads.
+    """Return the ports to open on the host, each with the cluster's port to which it forwards.
 
     Args:
         listening: the cluster's ports.
@@ -39,9 +39,9 @@ def plan_inward(listening: Iterable[Port], shared: Collection[str], lowest: int)
         lowest: the first port on which the user may listen.
     """
     plan: dict[Port, Port] = {}
-    # Where two ports want the same place, one that keeps its number wins, then one that keeps its address.
-    for port in sorted(listening, key=lambda each: (each.number < lowest, _is_balanced(each), _order(each))):
-        if _is_balanced(port):
+    # If two ports conflict, one that keeps its number wins, then one that keeps its address.
+    for port in sorted(listening, key=lambda port: (port.number < lowest, _is_load_balancer(port), _order(port))):
+        if _is_load_balancer(port):
             addresses = [f"127{port.address.removeprefix('10')}", LOCALHOST]
         else:
             addresses = [port.address] if port.address in (ANY, *shared) or is_loopback(port.address) else []
@@ -53,9 +53,9 @@ def plan_inward(listening: Iterable[Port], shared: Collection[str], lowest: int)
 
 
 def plan_outward(listening: Iterable[Port], shared: Collection[str]) -> dict[Port, Port]:
-    """Return the ports to open in the cluster for the machine's ``listening`` ports. Each leads to itself.
+    """Return the ports to open in the cluster for the host's ``listening`` ports. Each forwards to itself.
 
-    A port on all addresses is opened only on those of the machine. That leaves it free on the addresses of services.
+    A port on all addresses is opened only on those of the host. That leaves it free on the addresses of services.
     """
     ports = [
         port._replace(address=address)
@@ -66,7 +66,7 @@ def plan_outward(listening: Iterable[Port], shared: Collection[str]) -> dict[Por
     return {port: port for port in ports}
 
 
-def _is_balanced(port: Port) -> bool:
+def _is_load_balancer(port: Port) -> bool:
     return port.address.startswith(LOAD_BALANCERS)
 
 

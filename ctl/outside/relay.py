@@ -18,9 +18,9 @@ log = logging.getLogger(__name__)
 IP_PKTINFO = 8
 BUFFER_BYTES = 1 << 16
 IDLE_S = 120.0
-"""How long a UDP client and its server may be silent before the client loses its socket."""
+"""How long a UDP flow may be idle before its socket is closed."""
 FLOWS_MAX = 1024
-"""The number of UDP clients per port. With one more, the one that has been silent longest loses its socket."""
+"""The maximum number of UDP flows per port. Beyond that, the least recently used one is closed."""
 
 End = tuple[str, int]
 
@@ -48,13 +48,13 @@ Choose = Callable[[Port, End, End], Hop]
 
 
 class Relay:
-    """A listening socket. Its connections go on after :meth:`close`."""
+    """A listening socket. Its connections stay open after :meth:`close`."""
 
     def __init__(self, side: Side, port: Port, choose: Choose, tasks: asyncio.TaskGroup) -> None:
         """Listen on ``port`` of ``side``. Raises OSError."""
         self._port, self._choose, self._tasks = port, choose, tasks
         self._loop = asyncio.get_running_loop()
-        self._flows: dict[tuple[End, Hop], tuple[socket.socket, float]] = {}  # longest silent first
+        self._flows: dict[tuple[End, Hop], tuple[socket.socket, float]] = {}  # least recently used first
         with ExitStack() as on_error:
             self._socket = on_error.enter_context(side.open(port.protocol))
             if port.protocol == IPPROTO_TCP:
@@ -70,11 +70,13 @@ class Relay:
         self.tend()
 
     def tend(self) -> None:
-        """Close the sockets of silent UDP clients, and accept again after an error. Call this now and then."""
+        """Close idle UDP flows, and resume accepting after an error. Call this periodically."""
         self._expire(self._loop.time() - IDLE_S)
         if self._is_paused:
             self._is_paused = False
-            self._loop.add_reader(self._socket, self._accept if self._port.protocol == IPPROTO_TCP else self._pass_on)
+            self._loop.add_reader(
+                self._socket, self._accept if self._port.protocol == IPPROTO_TCP else self._forward_datagram
+            )
 
     def close(self) -> None:
         """Stop listening."""
@@ -91,33 +93,33 @@ class Relay:
             log.warning("cannot accept a connection", extra={"port": str(self._port), "cause": str(err)})
             self._is_paused = self._loop.remove_reader(self._socket)
             return
-        self._tasks.create_task(self._carry(near, client), name="connection")
+        self._tasks.create_task(self._relay_connection(near, client), name="connection")
 
-    async def _carry(self, near: socket.socket, client: End) -> None:
-        """Copy both ways until both have ended. An error on one side becomes a reset on the other."""
+    async def _relay_connection(self, near: socket.socket, client: End) -> None:
+        """Copy in both directions until both are closed. An error on one side becomes a reset on the other."""
         with ExitStack() as closing:
-            ends = [closing.enter_context(near)]
+            sockets = [closing.enter_context(near)]
             try:
                 hop = self._choose(self._port, client, near.getsockname())
-                ends.append(far := closing.enter_context(hop.open(IPPROTO_TCP)))
-                for end in ends:
-                    end.setblocking(False)
-                    end.setsockopt(IPPROTO_TCP, socket.TCP_NODELAY, 1)
-                    end.setsockopt(SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+                sockets.append(far := closing.enter_context(hop.open(IPPROTO_TCP)))
+                for sock in sockets:
+                    sock.setblocking(False)
+                    sock.setsockopt(IPPROTO_TCP, socket.TCP_NODELAY, 1)
+                    sock.setsockopt(SOL_SOCKET, socket.SO_KEEPALIVE, 1)
                 await self._loop.sock_connect(far, hop.server)
                 async with asyncio.TaskGroup() as both:
                     both.create_task(self._copy(near, far))
                     both.create_task(self._copy(far, near))
             except* OSError:
-                for end in ends:
-                    end.setsockopt(SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+                for sock in sockets:
+                    sock.setsockopt(SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
 
     async def _copy(self, source: socket.socket, target: socket.socket) -> None:
         while data := await self._loop.sock_recv(source, BUFFER_BYTES):
             await self._loop.sock_sendall(target, data)
         target.shutdown(socket.SHUT_WR)
 
-    def _pass_on(self) -> None:
+    def _forward_datagram(self) -> None:
         """Send a client's datagram to its server. A datagram that cannot be sent is lost, as in any network."""
         with suppress(OSError):
             data, [(_, _, info)], _, client = self._socket.recvmsg(BUFFER_BYTES, socket.CMSG_SPACE(12))
@@ -129,21 +131,21 @@ class Relay:
                     far = on_error.enter_context(hop.open(socket.IPPROTO_UDP))
                     far.connect(hop.server)
                     on_error.pop_all()
-                self._loop.add_reader(far, self._pass_back, far, client, hop, bytes(4) + info[4:])
+                self._loop.add_reader(far, self._forward_reply, far, client, hop, bytes(4) + info[4:])
             self._flows[client, hop] = far, self._loop.time()
             self._expire(0)
             far.send(data)
 
-    def _pass_back(self, far: socket.socket, client: End, hop: Hop, info: bytes) -> None:
-        """Send a server's datagram to its client, from the address in ``info``, which the client has asked."""
+    def _forward_reply(self, far: socket.socket, client: End, hop: Hop, info: bytes) -> None:
+        """Send a server's datagram to its client, from the address in ``info``, to which the client had sent."""
         self._flows[client, hop] = self._flows.pop((client, hop))[0], self._loop.time()
         with suppress(OSError):
             self._socket.sendmsg([far.recv(BUFFER_BYTES)], [(socket.SOL_IP, IP_PKTINFO, info)], 0, client)
 
     def _expire(self, before: float) -> None:
         while self._flows:
-            key, (far, heard_at) = next(iter(self._flows.items()))
-            if heard_at >= before and len(self._flows) <= FLOWS_MAX:
+            key, (far, active_at) = next(iter(self._flows.items()))
+            if active_at >= before and len(self._flows) <= FLOWS_MAX:
                 return
             del self._flows[key]
             self._loop.remove_reader(far)

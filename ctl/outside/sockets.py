@@ -1,6 +1,6 @@
 """Opens sockets in several network namespaces, and lists the ports on which each of them listens.
 
-Source: sock_diag(7). /proc/net/tcp has the same facts, but reading it visits every connection of the machine.
+Source: sock_diag(7). /proc/net/tcp has the same facts, but reading it visits every connection of the host.
 """
 
 import errno
@@ -32,7 +32,7 @@ class Side:
     """A network namespace. A thread lives in it and opens the sockets, which any thread can then use."""
 
     def __init__(self, enter: Callable[[], None] | None = None) -> None:
-        """``enter`` moves the calling thread into the namespace; without it the side is this process's own."""
+        """``enter`` moves the calling thread into the namespace; without it, this process's own is used."""
         self._thread = ThreadPoolExecutor(1) if enter else None
         if enter:
             self.call(enter)
@@ -47,16 +47,18 @@ class Side:
         return self.call(socket.socket, socket.AF_INET, kind | socket.SOCK_NONBLOCK, protocol)
 
 
-def listening(kernel: Netlink, but: Container[int]) -> Iterator[Port]:
-    """Yield the ports that IPv4 clients can reach, except those of the sockets with the inodes ``but``."""
+def listening(kernel: Netlink, excluded: Container[int]) -> Iterator[Port]:
+    """Yield the ports that IPv4 clients can reach, except those of the sockets with the inodes ``excluded``."""
     for protocol, states in STATES.items():
         for family in (socket.AF_INET, socket.AF_INET6):
             body = struct.pack("=BBxxI48x", family, protocol, states)
             tolerated = MISSING if protocol == IPPROTO_UDP else frozenset()  # small kernels lack udp_diag
-            for answer in kernel.request(Request(SOCK_DIAG_BY_FAMILY, NLM_F_DUMP, body, "list the sockets", tolerated)):
-                number, (inode,) = int.from_bytes(answer.payload[4:6]), struct.unpack_from("=I", answer.payload, 68)
-                is_server = inode not in but and (protocol == IPPROTO_TCP or number < FIRST_EPHEMERAL)
-                if is_server and (address := _ipv4_of(answer.payload)):
+            for message in kernel.request(
+                Request(SOCK_DIAG_BY_FAMILY, NLM_F_DUMP, body, "list the sockets", tolerated)
+            ):
+                number, (inode,) = int.from_bytes(message.payload[4:6]), struct.unpack_from("=I", message.payload, 68)
+                is_server = inode not in excluded and (protocol == IPPROTO_TCP or number < FIRST_EPHEMERAL)
+                if is_server and (address := _ipv4_of(message.payload)):
                     yield Port(protocol, address, number)
 
 
@@ -81,13 +83,13 @@ class Published:
         self._ports: list[Port] | None = None
 
     def ports(self) -> list[Port]:
-        """Return them. They are read again only after the kernel has reported a change. Raises OSError."""
+        """Return the ports. They are read again only after the kernel has reported a change. Raises OSError."""
         with suppress(BlockingIOError):
             while True:
                 try:
                     self._changes.recv(1)
                 except OSError as err:
-                    if err.errno != errno.ENOBUFS:  # that says that reports are lost
+                    if err.errno != errno.ENOBUFS:  # ENOBUFS means that notifications were lost
                         raise
                 self._ports = None
         if self._ports is None:

@@ -1,4 +1,4 @@
-"""Starts the monitored forwarder of a cluster's network namespace, and asks what it does."""
+"""Starts the port forwarder of a cluster's network namespace under its monitor, and reads its status."""
 
 import fcntl
 import json
@@ -22,21 +22,21 @@ ATTEMPTS, RETRY_S = 5, 0.25
 """The monitor needs a moment to notice that a forwarder has exited."""
 
 
-def ensure(holder: int, directory: Path, log: Path) -> None:
-    """Return when the network namespace of the process ``holder`` is connected. Raises LabError, OSError.
+def ensure(keeper_pid: int, directory: Path, log: Path) -> None:
+    """Return when the network namespace of the process ``keeper_pid`` is connected. Raises LabError, OSError.
 
-    The caller must be in the machine's network namespace. The forwarder keeps its report in ``directory``, and
-    ends with ``holder``.
+    The caller must be in the host's network namespace. The forwarder keeps its report in ``directory``, and exits with
+    the keeper.
     """
-    with log.open("ab") as output, Path(f"/proc/{holder}/ns/user").open("rb") as namespace:
+    with log.open("ab") as output, Path(f"/proc/{keeper_pid}/ns/user").open("rb") as namespace:
         for _ in range(ATTEMPTS):
             fcntl.flock(output, fcntl.LOCK_EX)  # waits while a forwarder is being started
             try:
                 if _lock(namespace.fileno()):  # the monitor inherits the lock
-                    _launch(holder, directory, namespace.fileno(), output.fileno())
-                    is_up = is_running(holder)
+                    _launch(keeper_pid, directory, namespace.fileno(), output.fileno())
+                    is_up = is_running(keeper_pid)
                     break
-                if is_up := is_running(holder):
+                if is_up := is_running(keeper_pid):
                     break
             finally:
                 fcntl.flock(output, fcntl.LOCK_UN)
@@ -47,9 +47,9 @@ def ensure(holder: int, directory: Path, log: Path) -> None:
         raise ComponentFailed("the forwarder", "cannot connect the cluster to the network", log, log_tail(log))
 
 
-def is_running(holder: int) -> bool:
-    """Whether the network namespace of the process ``holder`` has a forwarder. Raises OSError."""
-    with Path(f"/proc/{holder}/ns/net").open("rb") as namespace:
+def is_running(keeper_pid: int) -> bool:
+    """Whether the network namespace of the process ``keeper_pid`` has a forwarder. Raises OSError."""
+    with Path(f"/proc/{keeper_pid}/ns/net").open("rb") as namespace:
         return not _lock(namespace.fileno())
 
 
@@ -60,21 +60,21 @@ def forwarded_ports(directory: Path) -> list[dict[str, str]]:
     return []
 
 
-def is_forwarded(directory: Path, place: str) -> bool:
-    """Whether the report in ``directory`` has the machine's ``HOST:PORT``. Wait for that, since the port may be new."""
+def is_forwarded(directory: Path, endpoint: str) -> bool:
+    """Whether the report in ``directory`` has the host's ``HOST:PORT``. Wait for that, since the port may be new."""
     deadline = time.monotonic() + PATIENCE_S
     with suppress(OSError):
         while time.monotonic() < deadline:
-            if any(port["machine"] == place for port in json.loads((directory / REPORT).read_text())["ports"]):
+            if any(port["machine"] == endpoint for port in json.loads((directory / REPORT).read_text())["ports"]):
                 return True
             time.sleep(0.02)
     return False
 
 
-def history(holder: int, directory: Path) -> dict[str, Any]:
-    """How often the forwarder of ``holder`` was restarted, and why and when it last exited; empty if it never did."""
+def history(keeper_pid: int, directory: Path) -> dict[str, Any]:
+    """How often the forwarder was restarted, and why and when it last exited; empty if it never did."""
     with suppress(OSError, ValueError):
-        if (recorded := dict(json.loads((directory / RESTARTS).read_text()))).get("holder") == holder:
+        if (recorded := dict(json.loads((directory / RESTARTS).read_text()))).get("holder") == keeper_pid:
             return recorded
     return {}
 
@@ -95,15 +95,15 @@ def _lock(namespace: int) -> bool:
     return True
 
 
-def _launch(holder: int, directory: Path, namespace: int, log: int) -> None:
+def _launch(keeper_pid: int, directory: Path, namespace: int, log: int) -> None:
     """Start the monitor, and wait until its first forwarder is ready or has failed."""
-    answer, ready = os.pipe()
+    response, ready = os.pipe()
     files = (str((directory / name).absolute()) for name in (REPORT, RESTARTS))
-    argv = [sys.executable, "-I", "-S", str(MONITOR), str(holder), *files]
+    argv = [sys.executable, "-I", "-S", str(MONITOR), str(keeper_pid), *files]
     streams = [(os.POSIX_SPAWN_DUP2, fd, number) for number, fd in enumerate((namespace, ready, log))]
-    with os.fdopen(answer, "rb") as answers:
+    with os.fdopen(response, "rb") as lines:
         try:
             compat.spawn_session(argv, os.environ, streams)
         finally:
             os.close(ready)
-        answers.readline()
+        lines.readline()

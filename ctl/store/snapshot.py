@@ -1,4 +1,4 @@
-"""``ctl store snapshot``: saves, checks and restores copies of the store."""
+"""``ctl store snapshot``: saves, checks and restores snapshots of the store."""
 
 import asyncio
 import os
@@ -25,9 +25,9 @@ def save(context: Context, file: Path) -> None:
 
 @contextmanager
 def partial_file(file: Path) -> Iterator[Path]:
-    """A path beside ``file`` that is renamed to it if the block succeeds. Raises CtlError."""
+    """A temporary path next to ``file`` that is renamed to it if the block succeeds. Raises CtlError."""
     if file.exists() and not file.is_file():  # do not replace /dev/null and the like
-        raise CtlError(f"cannot write {file}: it is no regular file")
+        raise CtlError(f"cannot write {file}: it is not a regular file")
     partial = file.with_name(file.name + ".part")
     try:
         yield partial
@@ -63,11 +63,11 @@ async def save_to(context: Context, file: Path) -> int:
 def status(context: Context, file: Path) -> None:
     """Check FILE and show what is in it."""
     from raftstore.errors import StorageError
-    from raftstore.snapshot import status as look
+    from raftstore.snapshot import status as read_status
 
     try:
         with tempfile.TemporaryDirectory(dir=file.absolute().parent) as scratch:
-            summary = look(file, Path(scratch))
+            summary = read_status(file, Path(scratch))
     except (StorageError, OSError) as err:
         raise CtlError(str(err)) from err
     row = (f"{summary.hash:08x}", str(summary.revision), str(summary.keys), f"{summary.size_bytes / (1 << 20):.1f}Mi")
@@ -79,7 +79,9 @@ def status(context: Context, file: Path) -> None:
 @cli.option("--data-dir", type=cli.PATH, required=True, help="The new member's directory.")
 @cli.option("--name", default="default", show_default=True, help="The new member's name.")
 @cli.option("--initial-cluster", default="", help="NAME=PEER_URL of every member of the new cluster.")
-@cli.option("--initial-cluster-token", default="etcd-cluster", show_default=True, help="Sets clusters apart.")
+@cli.option(
+    "--initial-cluster-token", default="etcd-cluster", show_default=True, help="Distinguishes this cluster from others."
+)
 @cli.option(
     "--initial-advertise-peer-urls", default="http://127.0.0.1:2380", show_default=True, help="The member's peer URLs."
 )
@@ -89,8 +91,8 @@ def status(context: Context, file: Path) -> None:
     default=1_000_000_000,
     show_default=True,
     metavar="N",
-    help="Go ahead by N revisions and count all before as compacted, so that caches and watches of the old store "
-    "notice; 0 leaves revisions alone.",
+    help="Advance the revision by N and mark all earlier ones as compacted, so that caches and watches of the old "
+    "store notice; 0 leaves revisions unchanged.",
 )
 @cli.option("--skip-hash-check", is_flag=True, help="FILE is a plain copy of a database, without checksum.")
 def restore(
@@ -104,10 +106,10 @@ def restore(
     bump_revision: int,
     skip_hash_check: bool,
 ) -> None:
-    """Begin a new store from FILE. Give every member of a new cluster the same FILE and flags."""
+    """Create a new store from FILE. Give every member of a new cluster the same FILE and flags."""
     from raftstore.config import Config, split_urls
     from raftstore.errors import StorageError
-    from raftstore.snapshot import restore as begin
+    from raftstore.snapshot import restore as restore_snapshot
 
     peer_urls = split_urls(initial_advertise_peer_urls)
     config = Config(
@@ -119,12 +121,12 @@ def restore(
         listen_peer_urls=peer_urls,
     )
     try:
-        revision = begin(file, config, bump_revision, not skip_hash_check)
+        revision = restore_snapshot(file, config, bump_revision, not skip_hash_check)
     except (ValueError, StorageError, OSError) as err:
         raise CtlError(str(err)) from err
     cli.echo(f"restored to {data_dir}, at revision {revision}")
 
 
 snapshot = cli.Group(
-    "Save and restore all that is in the store.", {each.name: each for each in (save, status, restore)}
+    "Save and restore the contents of the store.", {command.name: command for command in (save, status, restore)}
 )

@@ -1,1 +1,1 @@
-"""The supervisor: one small process per machine that starts the cluster's components, and restarts those that die."""
+"""The supervisor: one small process per host that starts the cluster's components, and restarts those that die."""

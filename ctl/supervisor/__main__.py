@@ -5,8 +5,8 @@ import os
 import sys
 
 if __name__ == "__main__":
-    ours = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))  # noqa: PTH100, PTH120
-    sys.path.append(ours)
+    root = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))  # noqa: PTH100, PTH120
+    sys.path.append(root)
     from ctl.supervisor.loop import main
 
     main(*sys.argv[1:])

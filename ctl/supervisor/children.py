@@ -1,4 +1,4 @@
-"""The processes of components: how they are started, and what the kernel says of them."""
+"""Starts the processes of components, and reads their state from /proc."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def writable(log: str) -> str:
 
 
 def spawn(part: Part) -> int:
-    """Start a component in a session of its own, its output appended to its log. Returns its pid. Raises OSError."""
+    """Start a component in its own session, with output appended to its log. Returns its pid. Raises OSError."""
     return compat.spawn_session(
         part.argv,
         part.env,
@@ -56,10 +56,10 @@ def started_ticks(pid: int) -> int:
 
 
 def activity(pid: int) -> tuple[float, bool]:
-    """The processor time that a process has used, in seconds, and whether any of its threads runs, or waits for the
-    processor or the disk."""
+    """The CPU time that a process has used, in seconds, and whether any of its threads is running, or waiting for the
+    CPU or the disk."""
     ticks, states = 0, ""
-    with suppress(OSError):  # it has just ended
+    with suppress(OSError):  # it has just exited
         ticks = sum(int(field) for field in _stat(f"/proc/{pid}/stat")[11:13])
         for thread in os.listdir(f"/proc/{pid}/task"):  # noqa: PTH208
             with suppress(OSError):
@@ -75,7 +75,7 @@ def _stat(path: str) -> list[str]:
 
 
 def is_traced(pid: int) -> bool:
-    """Whether a debugger holds a process."""
+    """Whether a debugger is attached to a process."""
     try:
         with open(f"/proc/{pid}/status") as file:  # noqa: PTH123
             return "\nTracerPid:\t0\n" not in file.read()
@@ -120,5 +120,5 @@ def last_line(log: str, since: int, chars_max: int = LINE_CHARS_MAX) -> str:
             lines = file.read(TAIL_BYTES).decode(errors="replace").split("\n")
     except OSError:
         return ""
-    said = [line.strip() for line in lines if line.strip()]
-    return "".join(char for char in said[-1] if char.isprintable())[:chars_max] if said else ""
+    non_empty = [line.strip() for line in lines if line.strip()]
+    return "".join(char for char in non_empty[-1] if char.isprintable())[:chars_max] if non_empty else ""

@@ -1,4 +1,4 @@
-"""Notices that the machine's address or a shared setting has changed, and runs the program that follows it."""
+"""Detects a change of the host's address or of a shared setting, and runs the program that applies it."""
 
 from __future__ import annotations
 
@@ -17,29 +17,29 @@ RETRY_S_MIN, RETRY_S_MAX = 5.0, 120.0
 
 
 class Follower:
-    """``look`` is due at ``look_at``. ``reap(pid, then)`` calls ``then`` when a child process has ended."""
+    """``check`` is due at ``check_at``. ``reap(pid, then)`` calls ``then`` when a child process has exited."""
 
     def __init__(self, reap: Callable[[int, Callable[[], None]], None]) -> None:
         self._reap = reap
-        self.look_at = float("inf")
+        self.check_at = float("inf")
         self._expected: Mapping[str, Any] = {}
         self._seen = ("", "")
         self._is_due = False
-        """Whether the program has work left. Only ``expect`` says that it is done."""
+        """Whether the program has work left. Only ``expect`` marks it as done."""
         self._pid = 0
         self._runs_at, self._pause_s = 0.0, RETRY_S_MIN
 
     def expect(self, expected: Mapping[str, Any]) -> None:
-        """Note what the components run with: the machine's ``address``, and the ``content`` of a ``file``.
+        """Record what the components run with: the host's ``address``, and the ``content`` of a ``file``.
 
-        ``argv`` and ``env`` are those of the program, and ``is_due`` says whether it has work left.
+        ``argv`` and ``env`` are those of the program, and ``is_due`` is whether it has work left.
         """
         self._expected, self._is_due = expected, expected["is_due"]
-        self.look_at = 0.0 if expected["argv"] else float("inf")
+        self.check_at = 0.0 if expected["argv"] else float("inf")
 
-    def look(self, now: float) -> None:
+    def check(self, now: float) -> None:
         """Start the program if something has changed. Raises OSError."""
-        self.look_at = now + LOOK_S
+        self.check_at = now + LOOK_S
         if self._pid:
             self._runs_at = max(self._runs_at, now + self._pause_s / 2)
             return
@@ -55,13 +55,13 @@ class Follower:
             self._reap(self._pid, lambda: setattr(self, "_pid", 0))
 
     def interrupt(self) -> None:
-        """End the program, which may wait for other machines for minutes. It runs again if it is still needed."""
+        """Kill the program, which may wait for other hosts for minutes. It runs again if it is still needed."""
         if self._pid:
             os.kill(self._pid, signal.SIGKILL)  # a child that is not reaped yet, so the pid is still its own
 
 
 def _source_for(address: str) -> str:
-    """``address`` while this machine has it. Otherwise the address from which it reaches that; empty without one."""
+    """``address`` while this host has it. Otherwise the source address for reaching it; empty without one."""
     probe = _socket.socket(_socket.AF_INET6 if ":" in address else _socket.AF_INET, _socket.SOCK_DGRAM)
     try:
         try:

@@ -22,20 +22,20 @@ ANSWER_BYTES_MAX = 1 << 12
 
 
 class ForkServer:
-    """A fork server. Every method also works when it has ended; then it starts nothing."""
+    """A fork server. Every method also works after it has exited; it then starts nothing."""
 
     def __init__(self, argv: list[str], env: Mapping[str, str]) -> None:
-        """Start it. It is of use once ``is_ready``. Raises OSError."""
+        """Start the server. It can be used once ``is_ready``. Raises OSError."""
         self.argv, self.env = argv, env
         self.is_ready = False
-        self.connection, theirs = _socket.socketpair(_socket.AF_UNIX, _socket.SOCK_SEQPACKET)
+        self.connection, server_end = _socket.socketpair(_socket.AF_UNIX, _socket.SOCK_SEQPACKET)
         try:
-            self._pid = compat.spawn_session(argv, env, [(os.POSIX_SPAWN_DUP2, theirs.fileno(), 0)])
+            self._pid = compat.spawn_session(argv, env, [(os.POSIX_SPAWN_DUP2, server_end.fileno(), 0)])
         finally:
-            theirs.close()
+            server_end.close()
 
-    def hear(self) -> bool:
-        """Read the message that says that it is ready. Returns False if it has ended."""
+    def read_ready(self) -> bool:
+        """Read the server's ready message. Returns False if it has exited."""
         self.is_ready = self._receive() is not None
         return self.is_ready
 
@@ -47,16 +47,16 @@ class ForkServer:
         """Start a component. Returns its pid; 0 if that is not possible here."""
         if not self.suits(part.argv, part.env):
             return 0
-        response = self._ask({"argv": part.argv, "log": writable(part.log)})
+        response = self._request({"argv": part.argv, "log": writable(part.log)})
         return int(response["pid"]) if response else 0
 
     def reap(self, pid: int) -> int | None:
-        """The wait status of a component that has ended; None when it is unknown."""
-        response = self._ask({"reap": pid}) if self.is_ready else None
+        """The wait status of a component that has exited; None when it is unknown."""
+        response = self._request({"reap": pid}) if self.is_ready else None
         return int(response["status"]) if response else None
 
     def close(self) -> None:
-        """End it. What it has started continues."""
+        """Kill the server. The components that it has started keep running."""
         self.is_ready = False
         if self._pid:
             self.connection.close()
@@ -64,15 +64,15 @@ class ForkServer:
             os.waitpid(self._pid, 0)
             self._pid = 0
 
-    def _ask(self, question: Mapping[str, Any]) -> dict[str, Any] | None:
+    def _request(self, request: Mapping[str, Any]) -> dict[str, Any] | None:
         with suppress(OSError):
-            self.connection.send(json.dumps(question).encode())
+            self.connection.send(json.dumps(request).encode())
             return self._receive()
         return None
 
     def _receive(self) -> dict[str, Any] | None:
         with suppress(OSError):
-            if answer := self.connection.recv(ANSWER_BYTES_MAX):
-                return dict(json.loads(answer))
+            if response := self.connection.recv(ANSWER_BYTES_MAX):
+                return dict(json.loads(response))
         self.is_ready = False
         return None

@@ -1,4 +1,4 @@
-"""Rotation of a log that its writers keep open, without a lost line.
+"""Rotates a log that its writers keep open, without losing a line.
 
 The log is copied to ``NAME.log.1``, and the copied part is cut off at the front of the file (fallocate(2) with
 ``FALLOC_FL_COLLAPSE_RANGE``). Writers append, so they notice nothing. ext4 and XFS can do this. On other file systems
@@ -22,7 +22,7 @@ COLLAPSE_RANGE = 8
 
 
 def rotate(path: str, max_bytes: int, files: int) -> bool:
-    """Rotate the log ``path`` if it is larger than ``max_bytes``; ``files`` are kept, the current one among them.
+    """Rotate the log ``path`` if it is larger than ``max_bytes``; ``files`` are kept, including the current one.
 
     Returns whether it did. Raises OSError; then no line is lost, but some may be in two files.
     """
@@ -48,7 +48,7 @@ def _rotate(path: str, max_bytes: int, files: int) -> bool:
         size = os.fstat(log).st_size
         if size <= max_bytes:
             return False
-        _make_room(path, files)
+        _shift_old_logs(path, files)
         old = f"{path}.1" if files > 1 else "/dev/null"
         cut, end = _last_line(log, size)
         try:
@@ -60,7 +60,7 @@ def _rotate(path: str, max_bytes: int, files: int) -> bool:
             raise
         try:
             _cut_front(log, cut, end)
-        except OSError:  # this file system cannot
+        except OSError:  # this file system does not support it
             _copy(log, old, end, None)
             os.ftruncate(log, 0)
         return True
@@ -85,7 +85,7 @@ def _cut_front(log: int, cut: int, end: int) -> None:
         raise OSError(errno.EINVAL, "there is no whole block")
     if end > cut:
         os.pwrite(log, b" " * (end - cut - 1) + b"\n", cut)
-    import ctypes  # imported here: the supervisor needs it seldom, and is to stay small
+    import ctypes  # imported late: the supervisor rarely needs it, and should stay small
 
     libc = ctypes.CDLL(None, use_errno=True)
     libc.fallocate.argtypes = (ctypes.c_int, ctypes.c_int, ctypes.c_int64, ctypes.c_int64)
@@ -94,8 +94,8 @@ def _cut_front(log: int, cut: int, end: int) -> None:
             raise OSError(code, f"fallocate: {os.strerror(code)}")
 
 
-def _make_room(path: str, files: int) -> None:
-    """Rename ``.1`` to ``.2`` and so on, and delete those that are too many."""
+def _shift_old_logs(path: str, files: int) -> None:
+    """Rename ``.1`` to ``.2`` and so on, and delete those beyond the limit."""
     last = 1
     while os.path.exists(f"{path}.{last}"):  # noqa: PTH110 - pathlib would double what this process imports
         last += 1

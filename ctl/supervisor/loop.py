@@ -1,8 +1,8 @@
-"""The supervisor's event loop: wait until something happens, and do what the rules say.
+"""The supervisor's event loop: waits for process exits, requests and timers, and applies the rules of rules.py.
 
-``ctl up`` tells it over a socket what to start (``start``) and what to keep running (``keep``); ``ctl status`` asks it
-what happened (``status``). It keeps nothing in files and may be killed at any instant: components outlive it, and the
-next ``ctl up`` tells its successor of them.
+Over a socket, ``ctl up`` requests what to start (``start``) and what to keep running (``keep``), and ``ctl status``
+queries what happened (``status``). The supervisor keeps no state in files and may be killed at any time: components
+outlive it, and the next ``ctl up`` hands them to its successor.
 """
 
 from __future__ import annotations
@@ -34,13 +34,13 @@ LOGS_INTERVAL_S = 10.0
 PROBE_INTERVAL_S = 120.0
 BACKUP_LOOK_S = 900.0
 NEWS_DELAY_S = 5.0
-"""How long to wait before the cluster is told of restarts: more may follow, and the machine may become less busy."""
+"""How long to wait before restarts are recorded as events: more may follow, and the host may become less busy."""
 NEVER = float("inf")
 NEEDS_INTERVAL_S = 0.2
 """How often to check whether the components that another one needs are listening."""
 REQUEST_BYTES_MAX = 1 << 22
 RETRY_S = 1.0
-"""The pause after an unexpected failure, whose cause may last."""
+"""The pause after an unexpected failure, whose cause may persist."""
 
 
 def say(level: str, text: str) -> None:
@@ -51,11 +51,11 @@ def say(level: str, text: str) -> None:
 
 
 def attempt(work: Callable[[], None]) -> None:
-    """Call ``work``, and log a failure. The supervisor goes on, because nobody would restart it."""
+    """Call ``work``, and log a failure. The supervisor continues, because nothing would restart it."""
     try:
         work()
     except Exception as err:
-        say("ERROR", f"goes on after a failure: {err!r}")
+        say("ERROR", f"continues after a failure: {err!r}")
         time.sleep(RETRY_S)
 
 
@@ -65,7 +65,7 @@ def reap(pid: int) -> int:
 
 
 class Supervisor:
-    """See the module."""
+    """The state and the handlers of the event loop. A request ``{"do": NAME}`` is handled by ``do_NAME``."""
 
     def __init__(self, run: str, log: str) -> None:
         self.run, self.log = run, log
@@ -78,21 +78,21 @@ class Supervisor:
         self.is_rotating = False
         """Whether a child process rotates logs now."""
         self.probe_at = time.monotonic() + PROBE_INTERVAL_S
-        self.news: list[str] = []
+        self.events: list[str] = []
         """The events that are not yet reported to the cluster."""
-        self.news_env: Mapping[str, str] = {}
-        self.news_at = NEVER
-        self.news_argv: list[str] = []
-        """The program that tells the cluster."""
+        self.events_env: Mapping[str, str] = {}
+        self.events_at = NEVER
+        self.events_argv: list[str] = []
+        """The program that records them."""
         self.backups = ""
         """The directory of backups."""
         self.backup_argv: list[str] = []
-        """The program that adds one; none on a machine without a store."""
+        """The program that adds one; none on a host without a store."""
         self.backup_env: Mapping[str, str] = {}
         self.backup_at = time.monotonic() + BACKUP_LOOK_S
-        self.look_at = NEVER
-        """When to look for answers."""
-        self.follower = Follower(self.reap)
+        self.probe_check_at = NEVER
+        """When to check for responses to probes."""
+        self.address_watcher = Follower(self.reap)
         self.renewer = Renewer(self.wait, lambda text: say("ERROR", text))
         self.slowness = 1.0
         """See ``rules.slowness``."""
@@ -114,10 +114,10 @@ class Supervisor:
             for fd, _ in self.poll.poll(wait_s * 1000 + 1):
                 if fd in self.handlers:
                     attempt(self.handlers[fd])
-            attempt(lambda: self.do_what_is_due(time.monotonic()))
+            attempt(lambda: self.run_timers(time.monotonic()))
 
     def on(self, fd: int, handler: Callable[[], None]) -> None:
-        """Call ``handler`` whenever there is something on ``fd``."""
+        """Call ``handler`` whenever ``fd`` is readable."""
         self.handlers[fd] = handler
         self.poll.register(fd, select.POLLIN)
 
@@ -126,48 +126,48 @@ class Supervisor:
         if self.handlers.pop(fd, None):
             self.poll.unregister(fd)
 
-    # -- what is due by the clock ----------------------------------------------------------------------------------
+    # -- timers ----------------------------------------------------------------------------------------------------
 
     def due_times(self) -> list[float]:
         """The times at which something is due."""
         return [
             self.logs_at,
             self.probe_at,
-            self.look_at,
-            self.news_at,
+            self.probe_check_at,
+            self.events_at,
             self.backup_at,
-            self.follower.look_at,
+            self.address_watcher.check_at,
             self.renewer.check_at,
             *(child.starts_at for child in self.children.values() if child.starts_at is not None),
         ]
 
-    def do_what_is_due(self, now: float) -> None:
-        """Restart components, rotate logs, tell the cluster, back up, renew certificates, probe: whatever is due."""
+    def run_timers(self, now: float) -> None:
+        """Restart components, rotate logs, record events, back up, renew certificates, probe: whatever is due."""
         for child in self.children.values():
             if child.starts_at is not None and child.starts_at <= now:
                 if all(self.listens(name) for name in child.part.needs):
-                    self.start_again(child)
+                    self.restart_child(child)
                 else:
                     child.starts_at = now + NEEDS_INTERVAL_S
         if self.logs_at <= now:
             self.logs_at = now + LOGS_INTERVAL_S
             self.rotate()
-        if self.news_at <= now:
-            self.news_at = NEVER
-            self.tell()
+        if self.events_at <= now:
+            self.events_at = NEVER
+            self.record_events()
         if self.backup_at <= now:
             self.backup_at = now + BACKUP_LOOK_S
             self.back_up()
-        if self.follower.look_at <= now:
-            self.follower.look(now)
+        if self.address_watcher.check_at <= now:
+            self.address_watcher.check(now)
         if self.renewer.check_at <= now:
             self.renewer.check(now)
         if self.probe_at <= now:
             self.probe_at = now + PROBE_INTERVAL_S
-            self.ask(now)
-        if self.look_at <= now:
-            self.look_at = NEVER
-            self.look(now)
+            self.send_probes(now)
+        if self.probe_check_at <= now:
+            self.probe_check_at = NEVER
+            self.check_probes(now)
 
     def listens(self, name: str) -> bool:
         """Whether a component accepts connections. One that the supervisor does not know counts as listening."""
@@ -190,12 +190,12 @@ class Supervisor:
         return False
 
     def rotate(self) -> None:
-        """Rotate the logs that have become too large. Ends this process when its cluster was deleted."""
+        """Rotate the logs that have become too large. Exits if the cluster was deleted."""
         if not os.path.isdir(self.run):  # noqa: PTH112
-            say("WARNING", f"{self.run} is gone: the supervisor ends")
+            say("WARNING", f"{self.run} is gone: exiting")
             sys.exit(0)
-        everyone = (self.log, *(child.part.log for child in self.children.values()))
-        large = [log for log in everyone if children.size_of(log) > self.log_bytes_max]
+        all_logs = (self.log, *(child.part.log for child in self.children.values()))
+        large = [log for log in all_logs if children.size_of(log) > self.log_bytes_max]
         if not large or self.is_rotating:
             return
         try:
@@ -209,7 +209,7 @@ class Supervisor:
         self.is_rotating = True
 
     def rotate_all(self, large: list[str]) -> NoReturn:
-        """Rotate logs, and end this process, which is a child of the supervisor."""
+        """Rotate logs, and exit. This runs in a child of the supervisor."""
         try:
             os.closerange(3, 4096)  # the supervisor's sockets and locks
             for log in large:
@@ -221,28 +221,28 @@ class Supervisor:
             os._exit(0)
 
     def reap(self, pid: int, then: Callable[[], None] = lambda: None) -> None:
-        """Wait for the end of a helper process, without blocking."""
+        """Wait for a helper process to exit, without blocking."""
         self.wait(pid, lambda status: then())
 
     def wait(self, pid: int, then: Callable[[int], None]) -> None:
         """Like ``reap``, but ``then`` gets the wait status."""
         pidfd = compat.pidfd_open(pid)
 
-        def ended() -> None:
+        def on_exit() -> None:
             status = reap(pid)
             self.off(pidfd)
             os.close(pidfd)
             then(status)
 
-        self.on(pidfd, ended)
+        self.on(pidfd, on_exit)
 
-    def tell(self) -> None:
-        """Start a program that tells the cluster what happened."""
-        news, self.news = self.news, []
+    def record_events(self) -> None:
+        """Start a program that records the pending events in the cluster."""
+        events, self.events = self.events, []
         try:
-            self.reap(os.posix_spawn(self.news_argv[0], [*self.news_argv, *news], self.news_env))
+            self.reap(os.posix_spawn(self.events_argv[0], [*self.events_argv, *events], self.events_env))
         except OSError as err:
-            say("WARNING", f"cannot tell the cluster of restarts: {err}")
+            say("WARNING", f"cannot record events for restarts: {err}")
 
     def back_up(self) -> None:
         """Start the program that writes a backup, if the newest one is old enough."""
@@ -266,93 +266,93 @@ class Supervisor:
             say("WARNING", f"cannot record the pid of {child.part.name}: {err}")
 
     def watch(self, child: Child, pid: int, reap: Callable[[int], int | None]) -> None:
-        """Watch the process ``pid`` of a component for its end. Raises ProcessLookupError."""
+        """Watch the process ``pid`` of a component for its exit. Raises ProcessLookupError."""
         child.pidfd = compat.pidfd_open(pid)
         child.pid, child.reap, child.starts_at = pid, reap, None
         child.started_at = time.monotonic()
-        child.has_answered, child.kill_reason = False, ""
-        self.on(child.pidfd, lambda: self.ended(child))
+        child.has_responded, child.kill_reason = False, ""
+        self.on(child.pidfd, lambda: self.handle_exit(child))
 
-    def start_again(self, child: Child) -> None:
-        """Start a component that had ended."""
+    def restart_child(self, child: Child) -> None:
+        """Restart a component that has exited."""
         child.restarts += 1
         try:
             self.start(child)
         except OSError as err:
-            self.failed(child, f"cannot be started: {err}", 0.0)
+            self.handle_failure(child, f"cannot be started: {err}", 0.0)
         else:
-            say("INFO", f"{child.part.name} was started again (pid {child.pid})")
-            self.news.append(f"{child.part.name} {child.reason}, and was started again")
-            self.news_env = child.part.env
-            self.news_at = time.monotonic() + NEWS_DELAY_S
+            say("INFO", f"{child.part.name} was restarted (pid {child.pid})")
+            self.events.append(f"{child.part.name} {child.reason}, and was restarted")
+            self.events_env = child.part.env
+            self.events_at = time.monotonic() + NEWS_DELAY_S
 
-    def ended(self, child: Child) -> None:
-        """Handle the end of a component: answer the request that waits for it, or plan the next start."""
+    def handle_exit(self, child: Child) -> None:
+        """Respond to the request that waits for a component's exit, or schedule its next start."""
         self.off(child.pidfd)
         os.close(child.pidfd)
-        self.drop_question(child)
+        self.cancel_probe(child)
         status = child.reap(child.pid)
         code = None if status is None else os.waitstatus_to_exitcode(status)
-        end = child.kill_reason or ("ended with an unknown exit code" if code is None else end_of(code))
+        outcome = child.kill_reason or ("exited with an unknown code" if code is None else end_of(code))
         child.pid, child.pidfd = 0, -1
         if child.watcher is not None:
-            child.watcher.answer({"ended": end})
+            child.watcher.respond({"ended": outcome})
         elif child.is_dismissed:  # it was stopped on purpose
             del self.children[child.part.name]
             return
         last_line = children.last_line(child.part.log, child.log_size)
-        self.failed(child, reason_of(end, code, last_line), time.monotonic() - child.started_at)
+        self.handle_failure(child, reason_of(outcome, code, last_line), time.monotonic() - child.started_at)
 
-    def failed(self, child: Child, reason: str, ran_s: float) -> None:
-        """Remember why a component does not run, and plan its next start."""
+    def handle_failure(self, child: Child, reason: str, ran_s: float) -> None:
+        """Record why a component is not running, and schedule its next start."""
         child.reason, child.ended_at = reason, time.time()
         child.failures = rules.failures_after(child.failures, ran_s)
         say("WARNING", f"{child.part.name} {reason}")
-        self.plan(child)
+        self.schedule_start(child)
 
-    def plan(self, child: Child) -> None:
-        """Decide when to start a component that does not run."""
+    def schedule_start(self, child: Child) -> None:
+        """Decide when to start a component that is not running."""
         if child.is_kept and self.restart and child.watcher is None:
             child.starts_at = time.monotonic() + rules.backoff_s(child.failures, child.part.backoff_max_s)
 
     # -- probes ----------------------------------------------------------------------------------------------------
 
-    def ask(self, now: float) -> None:
-        """Ask all running components whether they still answer."""
+    def send_probes(self, now: float) -> None:
+        """Probe all running components."""
         for child in self.children.values():
-            if child.pid and child.is_kept and child.question is None and self.restart:
-                child.question = probe.Question(child.part, child.pid)
-                self.look_at = now + probe.LOOK_INTERVAL_S
+            if child.pid and child.is_kept and child.pending_probe is None and self.restart:
+                child.pending_probe = probe.Question(child.part, child.pid)
+                self.probe_check_at = now + probe.LOOK_INTERVAL_S
 
-    def look(self, now: float) -> None:
-        """See which components have answered, and kill those that hang."""
-        silent = []
+    def check_probes(self, now: float) -> None:
+        """Check which components have responded, and kill those that hang."""
+        unresponsive = []
         for child in self.children.values():
-            if child.question is None:
+            if child.pending_probe is None:
                 continue
-            if child.question.is_answered():
-                child.question, child.has_answered, child.hangs = None, True, 0
+            if child.pending_probe.has_response():
+                child.pending_probe, child.has_responded, child.hangs = None, True, 0
             elif not (child.is_kept and self.restart):
-                self.drop_question(child)
+                self.cancel_probe(child)
             else:
-                silent.append((child, child.question))
-                self.look_at = now + probe.LOOK_INTERVAL_S
-        absent = {name for name, child in self.children.items() if child.question is not None or not child.pid}
-        for child, question in silent:
-            question.count(self.slowness)
-            if children.is_traced(child.pid) or (not child.has_answered and absent.intersection(child.part.needs)):
-                question.chance_s = 0.0  # a debugger holds it, or it cannot start yet
-            if rules.is_hung(question.chance_s, child.has_answered, child.hangs) and not child.kill_reason:
+                unresponsive.append((child, child.pending_probe))
+                self.probe_check_at = now + probe.LOOK_INTERVAL_S
+        absent = {name for name, child in self.children.items() if child.pending_probe is not None or not child.pid}
+        for child, pending in unresponsive:
+            pending.count(self.slowness)
+            if children.is_traced(child.pid) or (not child.has_responded and absent.intersection(child.part.needs)):
+                pending.effective_s = 0.0  # a debugger is attached, or it cannot start yet
+            if rules.is_hung(pending.effective_s, child.has_responded, child.hangs) and not child.kill_reason:
                 child.hangs += 1
-                child.kill_reason = f"did not answer for {now - question.asked_at:.0f} s and was killed"
-                with suppress(ProcessLookupError):  # it has just ended
+                child.kill_reason = f"did not respond for {now - pending.sent_at:.0f} s and was killed"
+                with suppress(ProcessLookupError):  # it has just exited
                     compat.pidfd_send_signal(child.pidfd, signal.SIGKILL)
 
-    def drop_question(self, child: Child) -> None:
-        """Do not wait for a component's answer any more."""
-        if child.question is not None:
-            child.question.close()
-            child.question = None
+    def cancel_probe(self, child: Child) -> None:
+        """Stop waiting for a component's response."""
+        if child.pending_probe is not None:
+            child.pending_probe.close()
+            child.pending_probe = None
 
     # -- requests --------------------------------------------------------------------------------------------------
 
@@ -381,38 +381,38 @@ class Supervisor:
                 if getattr(self, f"do_{message['do']}")(request, message):
                     return
             except (ValueError, KeyError, TypeError, AttributeError) as err:
-                request.answer({"error": f"the supervisor does not understand this: {err!r}"})
+                request.respond({"error": f"the supervisor does not understand this: {err!r}"})
         self.off(request.connection.fileno())
         request.connection.close()
         for child in self.children.values():
             if child.watcher is request:
                 child.watcher = None
                 if not child.pid:
-                    self.plan(child)
+                    self.schedule_start(child)
 
     def do_warm(self, request: Request, message: dict[str, Any]) -> bool:
-        """Start a fork server with this command line and environment, unless it runs. Answer when it is ready, or has
-        ended."""
+        """Start a fork server with this command line and environment, unless it is running. Respond when it is ready,
+        or has exited."""
         argv, env = message["argv"], message["env"]
         if self.forks is not None:
             if self.forks.argv == argv and self.forks.suits(argv, env):
-                request.answer({})
+                request.respond({})
                 return False
             self.off(self.forks.connection.fileno())
             self.forks.close()
         self.forks = forks = ForkServer(argv, env)
 
-        def heard() -> None:
-            if not forks.hear():
+        def on_readable() -> None:
+            if not forks.read_ready():
                 self.off(forks.connection.fileno())
                 forks.close()
-            request.answer({})
+            request.respond({})
 
-        self.on(forks.connection.fileno(), heard)
+        self.on(forks.connection.fileno(), on_readable)
         return True
 
     def do_start(self, request: Request, message: dict[str, Any]) -> bool:
-        """Start a component now, unless it runs, and report its end."""
+        """Start a component now, unless it is running, and report its exit."""
         part = Part(message["part"])
         child = self.children.setdefault(part.name, Child(part))
         if not child.pid:
@@ -420,10 +420,10 @@ class Supervisor:
             try:
                 self.start(child)
             except OSError as err:
-                request.answer({"error": f"{part.name} cannot be started: {err}"})
+                request.respond({"error": f"{part.name} cannot be started: {err}"})
                 return False
         child.watcher = request
-        request.answer({"pid": child.pid, "started_ticks": children.started_ticks(child.pid)})
+        request.respond({"pid": child.pid, "started_ticks": children.started_ticks(child.pid)})
         return True
 
     def do_keep(self, request: Request, message: dict[str, Any]) -> bool:
@@ -433,11 +433,11 @@ class Supervisor:
             message["log_bytes_max"],
             message["log_files"],
         )
-        self.news_argv = message["news"]
+        self.events_argv = message["news"]
         self.backups, self.backup_argv, self.backup_env = message.get("backups", ("", [], {}))
         argv, env = message.get("renewal", ([], {}))
         self.renewer.configure(argv, env, time.monotonic())
-        parts = {each["name"]: each for each in message["parts"]}
+        parts = {spec["name"]: spec for spec in message["parts"]}
         for name, child in list(self.children.items()):
             child.is_kept = name in parts
             child.is_dismissed = not child.is_kept
@@ -445,15 +445,15 @@ class Supervisor:
                 child.starts_at = None
                 if not child.pid:
                     del self.children[name]
-        for name, each in parts.items():
-            part = Part(each)
+        for name, spec in parts.items():
+            part = Part(spec)
             child = self.children.setdefault(name, Child(part))
             child.is_kept = True
             part.env = child.part.env
             child.part = part
             if not child.pid:
-                self.adopt(child, **each["process"])
-        request.answer({})
+                self.adopt(child, **spec["process"])
+        request.respond({})
         return False
 
     def adopt(self, child: Child, pid: int, started_ticks: int) -> None:
@@ -461,35 +461,35 @@ class Supervisor:
         try:
             self.watch(child, pid, unknown)
         except OSError:
-            self.plan(child)
+            self.schedule_start(child)
             return
         if children.started_ticks(pid) != started_ticks:  # checked now, since the pidfd keeps the pid from being reused
-            self.ended(child)
+            self.handle_exit(child)
             return
         child.part.env = children.environment(pid) or child.part.env
         child.log_size = children.size_of(child.part.log)
 
     def do_expect(self, request: Request, message: dict[str, Any]) -> bool:
-        """Follow changes of this address and this file from now on."""
-        self.follower.expect(message)
-        request.answer({})
+        """Watch for changes of this address and this file from now on."""
+        self.address_watcher.expect(message)
+        request.respond({})
         return False
 
     def do_interrupt(self, request: Request, message: dict[str, Any]) -> bool:
-        """Give way to a command."""
-        self.follower.interrupt()
-        request.answer({})
+        """Cancel the handling of an address change, so that a user's command can take the lock."""
+        self.address_watcher.interrupt()
+        request.respond({})
         return False
 
     def do_renewal(self, request: Request, message: dict[str, Any]) -> bool:
         """Report why certificates cannot be renewed."""
-        request.answer({"failure": self.renewer.failure})
+        request.respond({"failure": self.renewer.failure})
         return False
 
     def do_status(self, request: Request, message: dict[str, Any]) -> bool:
         """Report what happened to each component."""
         now = time.monotonic()
-        request.answer(
+        request.respond(
             {
                 name: {
                     "restarts": child.restarts,
@@ -506,9 +506,9 @@ class Supervisor:
 def main(run: str, log: str) -> None:
     """Supervise the cluster whose sockets are in ``run``; ``log`` gets the supervisor's own output."""
     os.makedirs(run, mode=0o755, exist_ok=True)  # noqa: PTH103
-    alone = os.open(f"{run}/supervisor.lock", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+    lock = os.open(f"{run}/supervisor.lock", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
     try:
-        fcntl.flock(alone, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except BlockingIOError:
         sys.exit(f"error: another supervisor has {run}")
     output = os.open(children.writable(log), os.O_WRONLY | os.O_APPEND | os.O_CLOEXEC)

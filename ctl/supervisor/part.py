@@ -1,5 +1,4 @@
-"""The description of a component that ``ctl up`` gives the supervisor, and how the supervisor describes a component's
-end. Pure."""
+"""The specification of a component that ``ctl up`` sends to the supervisor, and descriptions of process exits. Pure."""
 
 from __future__ import annotations
 
@@ -38,19 +37,19 @@ class Part:
 
 
 ON_PURPOSE = (0, -signal.SIGKILL, -signal.SIGTERM, -signal.SIGINT)
-"""Exit codes of a process that was ended on purpose."""
+"""Exit codes of a process that was stopped on purpose."""
 
 
 def end_of(code: int) -> str:
-    """How a process ended; ``code`` is negative for a signal."""
+    """How a process exited; ``code`` is negative for a signal."""
     if code >= 0:
-        return f"ended with exit code {code}"
+        return f"exited with code {code}"
     try:
         return f"was killed by signal {-code} ({signal.Signals(-code).name})"
     except ValueError:
         return f"was killed by signal {-code}"
 
 
-def reason_of(end: str, code: int | None, last_line: str) -> str:
-    """Why a process ended, with its last line of output if it ended by itself. ``code`` is None when it is unknown."""
-    return end if code in ON_PURPOSE or not last_line else f"{end}; its last line: {last_line}"
+def reason_of(outcome: str, code: int | None, last_line: str) -> str:
+    """Why a process exited, with its last line of output unless it was stopped. ``code`` is None if it is unknown."""
+    return outcome if code in ON_PURPOSE or not last_line else f"{outcome}; its last line: {last_line}"

@@ -1,8 +1,8 @@
-"""Asks a component whether it still answers, and measures how long it could have answered but did not.
+"""The liveness probe: checks that a component responds, and measures how long it could have responded but did not.
 
-A question is the first bytes of a connection. The component's event loop answers them at once, and without TLS: to a
-server with TLS the question is a close of the connection, which it closes, too. So neither side needs much processor
-time, even on a slow machine.
+A probe is the first bytes of a connection. The component's event loop responds to them at once, and without a TLS
+handshake: a server with TLS is sent a close_notify alert, and closes the connection. So neither side needs much CPU
+time, even on a slow host.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from ctl.supervisor.part import Part
 
 LOOK_INTERVAL_S = 5.0
-"""How often to look for answers while some are missing."""
+"""How often to check for responses while some are missing."""
 HTTP2 = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + bytes((0, 0, 0, 4, 0, 0, 0, 0, 0))
 """The start of an HTTP/2 connection: the preface, and SETTINGS without a setting."""
 TLS_CLOSE = bytes((21, 3, 1, 0, 2, 1, 0))
@@ -26,21 +26,21 @@ TLS_CLOSE = bytes((21, 3, 1, 0, 2, 1, 0))
 
 
 class Question:
-    """A question to a running component that has not answered it yet."""
+    """A probe of a running component that has not responded yet."""
 
     def __init__(self, part: Part, pid: int) -> None:
         self._part, self._pid = part, pid
         self._connection: _socket.socket | None = None
         self._unsent = b""
         self._cpu_s, _ = children.activity(pid)
-        self.asked_at = self._looked_at = time.monotonic()
-        self.chance_s = 0.0
-        """How long the component could have answered: see ``rules.chance_s``."""
-        self.is_answered()
+        self.sent_at = self._checked_at = time.monotonic()
+        self.effective_s = 0.0
+        """How long the component could have responded: see ``rules.effective_wait_s``."""
+        self.has_response()
 
-    def is_answered(self) -> bool:
-        """Whether the component has answered in any way, also by closing the connection. If it does not listen yet, ask
-        again."""
+    def has_response(self) -> bool:
+        """Whether the component has responded in any way, even by closing the connection. If it is not listening yet,
+        send the probe again."""
         try:
             if self._connection is None:
                 self._connection, self._unsent = _connect(self._part.address), _words(self._part)
@@ -59,12 +59,12 @@ class Question:
         return True
 
     def count(self, slowness: float) -> None:
-        """Add the time since the last look to ``chance_s``, as far as the component could have used it."""
+        """Add the time since the last check to ``effective_s``, as far as the component could have used it."""
         now = time.monotonic()
         cpu_s, is_waiting = children.activity(self._pid)
-        elapsed_s = min(now - self._looked_at, 2 * LOOK_INTERVAL_S)  # it is longer if this process had to wait, too
-        self.chance_s += rules.chance_s(elapsed_s, cpu_s - self._cpu_s, is_waiting, slowness)
-        self._looked_at, self._cpu_s = now, cpu_s
+        elapsed_s = min(now - self._checked_at, 2 * LOOK_INTERVAL_S)  # it is longer if this process had to wait, too
+        self.effective_s += rules.chance_s(elapsed_s, cpu_s - self._cpu_s, is_waiting, slowness)
+        self._checked_at, self._cpu_s = now, cpu_s
 
     def close(self) -> None:
         """Close the connection."""

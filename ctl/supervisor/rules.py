@@ -1,4 +1,4 @@
-"""When to restart a component that has ended, and when one that does not answer counts as hung.
+"""When to restart a component that has exited, and when one that does not respond counts as hung.
 
 Pure: times are given, decisions are returned.
 """
@@ -9,24 +9,24 @@ BACKOFF_FIRST_S = 10.0
 BACKOFF_MAX_S = 300.0
 RAN_WELL_S = 600.0
 """The kubelet's figures: the first restart is immediate, the next waits 10 s, and each further one twice as long, up to
-five minutes. After a run of ten minutes this starts from the beginning."""
+five minutes. The backoff resets after a run of ten minutes."""
 BACKOFF_SHORT_S = 3.0
 """The limit for components that running workloads depend on: proxy, runtime and port forwarder."""
 
 PATIENCE_S = 90.0
-"""How long a component may leave a question unanswered that it could answer, before it is restarted."""
+"""How long a component that could respond may leave a probe unanswered before it is restarted."""
 PATIENCE_START_S = 300.0
-"""The same for a component that has not answered since its start."""
+"""The same for a component that has not responded since its start."""
 
 BACKUP_INTERVAL_S = 12 * 3600.0
 
 USUAL_START_CPU_S = 0.05
-"""The processor time in which the supervisor starts on a usual machine."""
+"""The CPU time in which the supervisor starts on a typical host."""
 SLOWNESS_MAX = 100.0
 
 
 def failures_after(failures: int, ran_s: float) -> int:
-    """How many times in a row a component has failed, now that it has ended once more after ``ran_s`` seconds."""
+    """How many times in a row a component has failed, now that it has exited again after ``ran_s`` seconds."""
     return 1 if ran_s >= RAN_WELL_S else failures + 1
 
 
@@ -43,7 +43,7 @@ def is_backup_due(age_s: float) -> bool:
 
 
 def slowness(start_cpu_s: float) -> float:
-    """How many times slower this processor is than a usual one, by the processor time of the supervisor's own start.
+    """How many times slower this CPU is than a typical one, judged by the CPU time of the supervisor's own start.
 
     An emulated one is 10 to 40 times slower.
     """
@@ -51,26 +51,26 @@ def slowness(start_cpu_s: float) -> float:
 
 
 def chance_s(elapsed_s: float, cpu_s: float, is_waiting: bool, slowness: float) -> float:
-    """How much of the last ``elapsed_s`` a component could have used to answer the question that waits for it.
+    """How much of the last ``elapsed_s`` a component could have used to respond to the pending probe.
 
-    A component that runs, or waits for the processor or the disk, may be merely slow: only the processor time that it
-    got counts, by the measure of a usual machine. A component that sleeps although a question waits for it is not slow.
+    A component that is running, or waiting for the CPU or the disk, may be merely slow: only the CPU time that it got
+    counts, scaled to a typical host. A component that sleeps although a probe is pending is not slow.
 
     Args:
-        elapsed_s: the time since the last look at it.
-        cpu_s: the processor time that it used meanwhile.
-        is_waiting: whether it runs, or waits for the machine.
+        elapsed_s: the time since the last check.
+        cpu_s: the CPU time that it used meanwhile.
+        is_waiting: whether it is running, or waiting for the CPU or the disk.
         slowness: see ``slowness``.
     """
     return min(elapsed_s, cpu_s / slowness) if is_waiting else elapsed_s
 
 
-def is_hung(chance_s: float, has_answered: bool, hangs: int) -> bool:
-    """Whether to restart a component that runs and does not answer.
+def is_hung(effective_s: float, has_responded: bool, hangs: int) -> bool:
+    """Whether to restart a component that is running and does not respond.
 
     Args:
-        chance_s: how long it could have answered.
-        has_answered: whether it ever answered since it was started.
-        hangs: how many times in a row it was restarted for this. Each doubles the patience.
+        effective_s: how long it could have responded.
+        has_responded: whether it ever responded since it was started.
+        hangs: how many times in a row it was restarted for this. Each doubles the timeout.
     """
-    return chance_s >= (PATIENCE_S if has_answered else PATIENCE_START_S) * 2 ** min(hangs, 5)
+    return effective_s >= (PATIENCE_S if has_responded else PATIENCE_START_S) * 2 ** min(hangs, 5)

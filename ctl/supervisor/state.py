@@ -24,31 +24,31 @@ class Child:
     def __init__(self, part: Part) -> None:
         self.part = part
         self.pid = 0
-        """0: it does not run."""
+        """0 if it is not running."""
         self.pidfd = -1
         self.reap: Callable[[int], int | None] = unknown
-        """Tells the wait status of its process, once that has ended."""
+        """Returns the wait status of its process, once that has exited."""
         self.is_kept = False
-        """Whether to start it again whenever it ends."""
+        """Whether to restart it whenever it exits."""
         self.is_dismissed = False
-        """Whether ``ctl`` said, while it ran, that it is no longer to be kept running."""
+        """Whether ``ctl`` removed it from the supervised components while it was running."""
         self.watcher: Request | None = None
-        """The request that started it and waits for its end. While there is one, the component is not started again."""
+        """The request that started it and waits for its exit. While there is one, the component is not restarted."""
         self.started_at = 0.0
         self.log_size = 0
         self.starts_at: float | None = None
         """When to start it again."""
         self.failures = self.restarts = self.hangs = 0
         self.reason = ""
-        """How it ended last."""
+        """How it last exited."""
         self.ended_at = 0.0
-        """When it ended, by the wall clock."""
+        """When it exited, by the wall clock."""
         self.kill_reason = ""
         """Why the supervisor killed it."""
-        self.question: probe.Question | None = None
-        """The question that it has not answered yet."""
-        self.has_answered = False
-        """Whether it has answered a question since it was started."""
+        self.pending_probe: probe.Question | None = None
+        """The probe that it has not responded to yet."""
+        self.has_responded = False
+        """Whether it has responded to a probe since it was started."""
 
 
 class Request:
@@ -58,7 +58,7 @@ class Request:
         self.connection = connection
         self.received = b""
 
-    def answer(self, response: object) -> None:
-        """Send an answer. If the client is gone, do nothing."""
+    def respond(self, response: object) -> None:
+        """Send a response. If the client is gone, do nothing."""
         with suppress(OSError):
             self.connection.sendall(json.dumps(response).encode() + b"\n")

@@ -1,1 +1,1 @@
-"""``ctl ui``: the cluster as a picture, in the browser or in the terminal."""
+"""``ctl ui``: a live view of the cluster, in the browser or in the terminal."""

@@ -1,4 +1,4 @@
-"""``ctl ui``: opens the cluster's page in the browser, signed in as the user of this command."""
+"""``ctl ui``: opens the cluster's web UI in the browser, signed in as the user of this command."""
 
 import os
 from collections.abc import Mapping
@@ -13,13 +13,13 @@ from knarr.process import boot_id
 
 
 @cluster_command()
-@cli.option("--text", is_flag=True, help="Draw the picture in the terminal instead, until Ctrl-C.")
+@cli.option("--text", is_flag=True, help="Show the cluster in the terminal instead, until Ctrl-C.")
 @cli.option("--no-browser", is_flag=True, help="Only print the address.")
 @all_namespaces
 async def ui(context: Context, client: Client, text: bool, no_browser: bool, all_namespaces: bool) -> None:
-    """Open the cluster's page in the browser: machines and their pods, services, logs, terminals, and why a pod waits.
+    """Open the cluster's web UI in the browser: nodes and their pods, services, logs, terminals, and why a pod waits.
 
-    You are signed in as yourself, and the page can do what you may do. It shows all namespaces unless -n names one.
+    You are signed in as yourself, and the web UI has your permissions. It shows all namespaces unless -n names one.
     """
     namespace = "" if all_namespaces else context.namespace or ""
     if text:
@@ -27,25 +27,25 @@ async def ui(context: Context, client: Client, text: bool, no_browser: bool, all
 
         return run_in_loop(context, lambda client: show(client, namespace))
     opens = not no_browser and has_desktop(os.environ, os.geteuid())
-    answer = await client.open_page(os.geteuid() if opens else None)
-    is_here, place = answer.boot_id == boot_id(), urlsplit(answer.address).netloc
-    if opens and not is_here:
-        answer = await client.open_page()  # our number is somebody else's there
-    if is_here and context.layout.rootless.exists() and is_forwarded(context.layout.logs, place) and opens:
-        answer = await client.open_page(0)  # in a cluster without root, its user has this number
-    address = answer.address + "#" + answer.secret + (f"&namespace={quote(namespace)}" if namespace else "")
-    port = urlsplit(answer.address).port
-    if not is_here:
+    response = await client.open_page(os.geteuid() if opens else None)
+    is_local, endpoint = response.boot_id == boot_id(), urlsplit(response.address).netloc
+    if opens and not is_local:
+        response = await client.open_page()  # our UID belongs to another user there
+    if is_local and context.layout.rootless.exists() and is_forwarded(context.layout.logs, endpoint) and opens:
+        response = await client.open_page(0)  # in a rootless cluster, its user has this UID
+    address = response.address + "#" + response.secret + (f"&namespace={quote(namespace)}" if namespace else "")
+    port = urlsplit(response.address).port
+    if not is_local:
         cli.echo(
-            f"The page is on another machine. First run: ssh -L {port}:127.0.0.1:{port} {answer.machine}", err=True
+            f"The web UI is on another host. First run: ssh -L {port}:127.0.0.1:{port} {response.machine}", err=True
         )
     cli.echo(address)
-    if is_here and opens and _open(address):
-        cli.echo("It is open in your browser. The address works once; for another browser, run this command again.")
+    if is_local and opens and _open(address):
+        cli.echo("Opened in your browser. The link works only once; for another browser, run this command again.")
     else:
-        cli.echo("Open it within a minute. It works once.")
-    if is_here and "SSH_CONNECTION" in os.environ:
-        cli.echo(f"From another machine, first run there: ssh -L {port}:127.0.0.1:{port} {answer.machine}")
+        cli.echo("Open the link within a minute; it works only once.")
+    if is_local and "SSH_CONNECTION" in os.environ:
+        cli.echo(f"From another host, first run there: ssh -L {port}:127.0.0.1:{port} {response.machine}")
     return None
 
 

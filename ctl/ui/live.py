@@ -1,4 +1,4 @@
-"""Shows the picture of ``text.py`` in the terminal, and draws it again when the cluster changes."""
+"""Shows the view of ``text.py`` in the terminal, and redraws it when the cluster changes."""
 
 import asyncio
 import contextlib
@@ -16,46 +16,46 @@ from protos.k8s import core_v1_pb2 as core
 from protos.k8s.discovery_v1_pb2 import EndpointSlice
 
 PAUSE_S = 0.25
-"""The shortest time between two pictures, since a big cluster changes all the time."""
+"""The shortest time between two redraws, since a large cluster changes all the time."""
 
 ENTER, LEAVE = "\x1b[?1049h\x1b[?25l", "\x1b[?25h\x1b[?1049l"
-"""The terminal's second screen, without a cursor, and back."""
+"""Switch to the terminal's alternate screen, without a cursor, and back."""
 
 
 async def show(client: Client, namespace: str) -> None:
-    """Draw the cluster until Ctrl-C, or once if the output is no terminal. Raises Forbidden."""
-    places = {core.Node: "", core.Pod: namespace, core.Service: namespace, EndpointSlice: namespace}
-    for kind, place in places.items():
-        await client.list(kind, place, limit=1)  # an informer would try again for ever
-    informers: list[Informer[Any]] = [Informer(client, kind, place) for kind, place in places.items()]
+    """Draw the cluster until Ctrl-C, or once if the output is not a terminal. Raises Forbidden."""
+    namespaces = {core.Node: "", core.Pod: namespace, core.Service: namespace, EndpointSlice: namespace}
+    for kind, scope in namespaces.items():
+        await client.list(kind, scope, limit=1)  # an informer would retry forever
+    informers: list[Informer[Any]] = [Informer(client, kind, scope) for kind, scope in namespaces.items()]
     changed = asyncio.Event()
-    running = [asyncio.create_task(each.run()) for each in informers]
+    running = [asyncio.create_task(informer.run()) for informer in informers]
     try:
-        for each in informers:
-            await each.synced()
-            each.add_handler(lambda old, new: changed.set())
+        for informer in informers:
+            await informer.synced()
+            informer.add_handler(lambda old, new: changed.set())
 
-        def picture(width: int, colours: bool) -> list[str]:
-            return draw(Objects(*(each.list() for each in informers)), width, colours)
+        def render(width: int, colours: bool) -> list[str]:
+            return draw(Objects(*(informer.list() for informer in informers)), width, colours)
 
         if sys.stdout.isatty():
-            await _follow(picture, changed)
+            await _follow(render, changed)
         else:
-            cli.echo("\n".join(picture(100, False)))
+            cli.echo("\n".join(render(100, False)))
     finally:
         for task in running:
             task.cancel()
 
 
-async def _follow(picture: Callable[[int, bool], list[str]], changed: asyncio.Event) -> None:
+async def _follow(render: Callable[[int, bool], list[str]], changed: asyncio.Event) -> None:
     cli.echo(ENTER, nl=False, raw=True)
     try:
         while True:
             changed.clear()
             width, height = shutil.get_terminal_size()
-            rows = picture(width, "NO_COLOR" not in os.environ)
+            rows = render(width, "NO_COLOR" not in os.environ)
             if len(rows) > height - 1:
-                rows = [*rows[: height - 2], f"... {len(rows) - height + 2} more lines: make the window higher"]
+                rows = [*rows[: height - 2], f"... {len(rows) - height + 2} more lines: make the window taller"]
             cli.echo("\x1b[H" + "".join(f"{row}\x1b[K\n" for row in rows) + "\x1b[J", nl=False, raw=True)
             await asyncio.sleep(PAUSE_S)
             with contextlib.suppress(TimeoutError):  # the size of the window may change, too

@@ -1,4 +1,4 @@
-"""The picture of ``ctl ui --text``: machines with their pods, what waits or fails and why, services. Pure."""
+"""Renders ``ctl ui --text``: nodes with their pods, pending and failing pods with reasons, and services. Pure."""
 
 import re
 from collections import Counter, defaultdict
@@ -22,15 +22,15 @@ SIGNS = {
     "done": ("✓", "2"),
     "ready": ("■", "32"),
 }
-"""By state, the worst first: the sign of a pod, and its colour as the number of a terminal code."""
+"""By state, the worst first: the symbol of a pod, and its color as an ANSI code."""
 
 BAR = 12
-"""Characters in the bar of a machine's load."""
+"""The width of a node's load bar, in characters."""
 
 
 @dataclass
 class Objects:
-    """The objects in the picture."""
+    """The objects to render."""
 
     nodes: Sequence[core.Node] = ()
     pods: Sequence[core.Pod] = ()
@@ -54,16 +54,16 @@ def state_of(pod: core.Pod) -> str:
 
 
 def application(pod: core.Pod) -> str:
-    """The name of what the pod is a copy of, or its own."""
-    owner = next((each.name for each in pod.metadata.ownerReferences if each.controller), "")
+    """The name of the pod's workload, or its own name."""
+    owner = next((reference.name for reference in pod.metadata.ownerReferences if reference.controller), "")
     own = pod.metadata.labels.get("run", "") or pod.metadata.name
     return owner.removesuffix("-" + pod.metadata.labels.get("pod-template-hash", "")) or own
 
 
 def draw(objects: Objects, width: int = 100, colours: bool = False) -> list[str]:
-    """The lines of the picture. ``colours``: with codes of the terminal."""
+    """The lines of the view. ``colours``: with ANSI color codes."""
 
-    def painted(text: str, colour: str) -> str:
+    def paint(text: str, colour: str) -> str:
         return f"\x1b[{colour}m{text}\x1b[0m" if colours and text else text
 
     states = {pod.metadata.uid: state_of(pod) for pod in objects.pods}
@@ -71,45 +71,49 @@ def draw(objects: Objects, width: int = 100, colours: bool = False) -> list[str]
     for pod in objects.pods:
         if states[pod.metadata.uid] in ("failing", "waiting"):
             sign, colour = SIGNS[states[pod.metadata.uid]]
-            lines.append(painted(sign, colour) + f" {pod.metadata.name}: {printable(why(pod))}"[: width - 1])
+            lines.append(paint(sign, colour) + f" {pod.metadata.name}: {printable(why(pod))}"[: width - 1])
     lines += [""] * (lines[-1] != "")
-    places = defaultdict(list)
+    pods_by_node = defaultdict(list)
     for pod in objects.pods:
-        places[pod.spec.nodeName].append(pod)
+        pods_by_node[pod.spec.nodeName].append(pod)
     longest = max((len(node.metadata.name) for node in objects.nodes), default=0)
     for node in objects.nodes:
-        load, remark = _load(node, places[node.metadata.name]), _remark(node)
+        load, remark = _load(node, pods_by_node[node.metadata.name]), _node_status(node)
         head = f"{node.metadata.name:<{longest}}  {load}  "
-        groups = _groups(places[node.metadata.name], states)
+        groups = _groups(pods_by_node[node.metadata.name], states)
         shown = [(f"{name} ", [SIGNS[state] for state in group]) for name, group in groups.items()]
-        rows = _wrapped(shown, max(20, width - len(head)))
-        for place, row in enumerate(rows or [[]]):
-            text = "   ".join(name + "".join(painted(*sign) for sign in signs) for name, signs in row)
-            lines.append(
-                (head if place == 0 else " " * len(head)) + (painted(remark, "31") if place == 0 else "") + text
-            )
+        rows = _wrap(shown, max(20, width - len(head)))
+        for index, row in enumerate(rows or [[]]):
+            text = "   ".join(name + "".join(paint(*sign) for sign in signs) for name, signs in row)
+            lines.append((head if index == 0 else " " * len(head)) + (paint(remark, "31") if index == 0 else "") + text)
     used = dict.fromkeys(sorted(states.values(), key=list(SIGNS).index, reverse=True))
-    lines += ["", "   ".join(painted(*SIGNS[state]) + f" {state}" for state in used), ""]
+    lines += ["", "   ".join(paint(*SIGNS[state]) + f" {state}" for state in used), ""]
     return [*lines, *(line[:width] for line in _services(objects))]
 
 
 def summary(objects: Objects, states: dict[str, str]) -> str:
-    """The picture in a sentence."""
+    """The summary line of the view."""
     counts = Counter(states.values())
-    silent = sum(not condition_is(node.status.conditions, "Ready") for node in objects.nodes)
-    up = len(objects.nodes) - silent
-    parts = [f"{counts['ready']} of {len(states)} pods are ready, on {up} machine{'s' if up != 1 else ''}."]
-    wording = {"failing": "failing", "waiting": "waiting for a machine", "starting": "starting"}
+    not_ready = sum(not condition_is(node.status.conditions, "Ready") for node in objects.nodes)
+    up = len(objects.nodes) - not_ready
+    parts = [f"{counts['ready']} of {len(states)} pods are ready, on {up} node{'s' if up != 1 else ''}."]
+    wording = {"failing": "failing", "waiting": "waiting for a node", "starting": "starting"}
     parts += [f"{counts[state]} {words}." for state, words in wording.items() if counts[state]]
-    return " ".join(parts + [f"Out of reach: {silent}."] * bool(silent))
+    return " ".join(parts + [f"Nodes not ready: {not_ready}."] * bool(not_ready))
 
 
 def why(pod: core.Pod) -> str:
-    """Why a pod does not run, in Kubernetes' words."""
+    """Why a pod is not running, as reported by its status."""
     if not pod.spec.nodeName:
-        messages = (each.message for each in pod.status.conditions if each.type == "PodScheduled" and each.message)
-        return next(messages, "the scheduler has not looked at it yet")
-    waiting = (each.state.waiting.message for each in pod.status.containerStatuses if each.state.HasField("waiting"))
+        messages = (
+            condition.message
+            for condition in pod.status.conditions
+            if condition.type == "PodScheduled" and condition.message
+        )
+        return next(messages, "the scheduler has not processed it yet")
+    waiting = (
+        status.state.waiting.message for status in pod.status.containerStatuses if status.state.HasField("waiting")
+    )
     message = next(filter(None, waiting), pod.status.message)
     return f"{status_of(pod)}{f': {message}' if message else ''}"
 
@@ -122,7 +126,7 @@ def _groups(pods: Iterable[core.Pod], states: dict[str, str]) -> dict[str, list[
     return groups
 
 
-def _wrapped(groups: Iterable[tuple[str, list[Any]]], width: int) -> list[list[tuple[str, list[Any]]]]:
+def _wrap(groups: Iterable[tuple[str, list[Any]]], width: int) -> list[list[tuple[str, list[Any]]]]:
     """The groups in rows that fit. A group that is longer than a row is continued in the next one."""
     rows: list[list[tuple[str, list[Any]]]] = []
     left = 0
@@ -139,30 +143,35 @@ def _wrapped(groups: Iterable[tuple[str, list[Any]]], width: int) -> list[list[t
 
 
 def _load(node: core.Node, pods: Iterable[core.Pod]) -> str:
-    """A bar for the part of the machine's processors that its pods reserve."""
+    """A bar for the share of the node's CPU that its pods request."""
     reserved = sum(pod_requests(pod).get("cpu", 0) for pod in pods if pod.status.phase not in ("Succeeded", "Failed"))
-    has = milli(node.status.allocatable["cpu"].string or 0) if "cpu" in node.status.allocatable else 0
-    filled = min(BAR, round(BAR * reserved / has)) if has else 0
+    allocatable = milli(node.status.allocatable["cpu"].string or 0) if "cpu" in node.status.allocatable else 0
+    filled = min(BAR, round(BAR * reserved / allocatable)) if allocatable else 0
     return "▕" + "█" * filled + " " * (BAR - filled) + "▏"
 
 
-def _remark(node: core.Node) -> str:
+def _node_status(node: core.Node) -> str:
     if not condition_is(node.status.conditions, "Ready"):
-        return "does not answer  "
-    return "closed  " if node.spec.unschedulable else ""
+        return "not ready  "
+    return "cordoned  " if node.spec.unschedulable else ""
 
 
 def _services(objects: Objects) -> Iterable[str]:
-    """A line for each service with a selector: where it is, and how many pods answer."""
-    answering: Counter[tuple[str, str]] = Counter()
-    for each in objects.slices:
-        ready = sum(not end.conditions.HasField("ready") or end.conditions.ready for end in each.endpoints)
-        answering[each.metadata.namespace, each.metadata.labels.get("kubernetes.io/service-name", "")] += ready
+    """A line for each service with a selector: its address, and how many endpoints are ready."""
+    ready_endpoints: Counter[tuple[str, str]] = Counter()
+    for endpoint_slice in objects.slices:
+        ready = sum(
+            not endpoint.conditions.HasField("ready") or endpoint.conditions.ready
+            for endpoint in endpoint_slice.endpoints
+        )
+        ready_endpoints[
+            endpoint_slice.metadata.namespace, endpoint_slice.metadata.labels.get("kubernetes.io/service-name", "")
+        ] += ready
     shown = [service for service in objects.services if service.spec.selector]
     longest = max((len(service.metadata.name) for service in shown), default=0)
     for service in shown:
-        outside = [each.ip or each.hostname for each in service.status.loadBalancer.ingress]
-        address = f"{next(iter(outside), service.spec.clusterIP)}:{','.join(str(p.port) for p in service.spec.ports)}"
-        count = answering[service.metadata.namespace, service.metadata.name]
-        answer = f"{count} pods answer" if count else "nobody answers"
-        yield f"{service.metadata.name:<{longest}}  {address:<24}  {answer}"
+        external = [ingress.ip or ingress.hostname for ingress in service.status.loadBalancer.ingress]
+        address = f"{next(iter(external), service.spec.clusterIP)}:{','.join(str(p.port) for p in service.spec.ports)}"
+        count = ready_endpoints[service.metadata.namespace, service.metadata.name]
+        readiness = f"{count} pods ready" if count else "no pods ready"
+        yield f"{service.metadata.name:<{longest}}  {address:<24}  {readiness}"

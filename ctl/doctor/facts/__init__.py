@@ -1,6 +1,6 @@
-"""Reads facts about this machine, each when a check first asks for it. It makes no decisions.
+"""Reads facts about this host lazily, when a check first needs them. It makes no decisions.
 
-Tests pass an object with invented facts to a check instead.
+Tests pass an object with fake facts to a check instead.
 """
 
 from ctl.doctor.facts.cluster import Certificate, Cluster
@@ -29,4 +29,4 @@ __all__ = [
 
 
 class Facts(Place, DiskAndClock, Limits, Network, Cluster):
-    """The facts of this machine. A fact that cannot be read raises OSError or Unseen."""
+    """The facts about this host. A fact that cannot be read raises OSError or FactUnavailable."""

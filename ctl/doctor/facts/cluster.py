@@ -1,4 +1,4 @@
-"""Facts about the cluster that exists already."""
+"""Facts about the existing cluster."""
 
 import asyncio
 from contextlib import suppress
@@ -28,12 +28,14 @@ class Cluster(Program):
         """The state of each component, as in ``ctl status``; empty if there never was a cluster."""
         if not self.layout.settings.exists():
             return {}
-        everyone = components(self.layout, self.settings)
-        return asyncio.run(self._states([each for each in everyone if not self.user or _is_forwarded(each)]))
+        all_components = components(self.layout, self.settings)
+        return asyncio.run(
+            self._states([component for component in all_components if not self.user or _is_forwarded(component)])
+        )
 
     @cached_property
     def etcd(self) -> tuple[bool, str] | None:
-        """Whether the etcd cluster that is the store can be used, and its version or why not; None without one."""
+        """Whether the external etcd cluster is usable, and its version or the error; None without one."""
         if not self.layout.settings.exists() or not self.settings.store:
             return None
         from ctl.local.etcd.access import health
@@ -42,14 +44,14 @@ class Cluster(Program):
 
     @cached_property
     def foreign_runtime(self) -> tuple[bool, str] | None:
-        """The same for a node runtime that is not ours."""
+        """The same for an external container runtime."""
         if not self.layout.settings.exists() or not self.settings.runtime:
             return None
         from ctl.local.running.foreign import health
 
         return health(self.settings.runtime)
 
-    async def _states(self, everyone: list[Component]) -> dict[str, str]:
+    async def _states(self, to_check: list[Component]) -> dict[str, str]:
         from ctl.local.running import processes
         from ctl.local.running.health import is_healthy
 
@@ -58,8 +60,8 @@ class Cluster(Program):
                 return "Stopped"
             return "Healthy" if await is_healthy(component, self.layout) else "Unhealthy"
 
-        states = await asyncio.gather(*map(state, everyone))
-        return {component.name: each for component, each in zip(everyone, states, strict=True)}
+        states = await asyncio.gather(*map(state, to_check))
+        return {component.name: result for component, result in zip(to_check, states, strict=True)}
 
     @cached_property
     def certificates(self) -> list[Certificate]:
@@ -83,8 +85,8 @@ class Cluster(Program):
         from ctl.local.running.certificates import served_problem
 
         running = [name for name, state in self.components.items() if state != "Stopped"]
-        everyone = [each for each in components(self.layout, self.settings) if each.name in running]
-        problems = {component.name: asyncio.run(served_problem(component, self.layout)) for component in everyone}
+        to_check = [component for component in components(self.layout, self.settings) if component.name in running]
+        problems = {component.name: asyncio.run(served_problem(component, self.layout)) for component in to_check}
         return {name: problem for name, problem in problems.items() if problem}
 
     @cached_property
@@ -96,7 +98,7 @@ class Cluster(Program):
 
     @cached_property
     def exposed_keys(self) -> list[Path]:
-        """The keys whose mode gives rights to other users."""
+        """The keys that other users have permission to access."""
         from ctl.local.state.pki import exposed
 
         return exposed(self.layout.pki)
@@ -110,5 +112,5 @@ class Cluster(Program):
 
 
 def _is_forwarded(component: Component) -> bool:
-    """Whether the machine reaches a component of a cluster without root. It does not reach further nodes' kubelets."""
+    """Whether a component of a rootless cluster is reachable from the host. The kubelets of extra nodes are not."""
     return component.address.startswith("unix:") or is_local(component.address.rpartition(":")[0].strip("[]"))

@@ -24,7 +24,7 @@ class Disk(NamedTuple):
 
 
 class DiskAndClock(Kernel):
-    """Where and when the cluster writes."""
+    """The disk of the state directory, and the system clock."""
 
     @cached_property
     def disk(self) -> Disk:
@@ -33,16 +33,16 @@ class DiskAndClock(Kernel):
         while not path.exists():
             path = path.parent
         mount = mount_of(str(path.resolve()), reversed(self.mounts))
-        left = os.statvfs(path)
+        stats = os.statvfs(path)
         return Disk(
             path=path,
             mounted_on=mount.target,
             filesystem=mount.filesystem,
             options=mount.options,
-            free_bytes=left.f_bavail * left.f_frsize,
-            total_bytes=left.f_blocks * left.f_frsize,
-            free_inodes=left.f_favail,
-            total_inodes=left.f_files,
+            free_bytes=stats.f_bavail * stats.f_frsize,
+            total_bytes=stats.f_blocks * stats.f_frsize,
+            free_inodes=stats.f_favail,
+            total_inodes=stats.f_files,
         )
 
     @cached_property

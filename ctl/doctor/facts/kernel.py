@@ -14,12 +14,12 @@ from ctl.doctor.facts.program import Program
 
 PROC, SYS = Path("/proc"), Path("/proc/sys")
 LOGIND = (Path("/etc/systemd/logind.conf"), Path("/usr/lib/systemd/logind.conf.d"), Path("/etc/systemd/logind.conf.d"))
-"""Later files win."""
+"""Later files take precedence."""
 
 
 class Groups(NamedTuple):
     """Control groups. ``kind`` is "v1", "v2" or "v1 and v2", or empty if there are none. ``is_root``: whether they are
-    the root of the machine's hierarchy."""
+    the root of the host's hierarchy."""
 
     kind: str
     controllers: frozenset[str] = frozenset()
@@ -43,7 +43,7 @@ class Kernel(Program):
 
     @cached_property
     def machine(self) -> str:
-        """The machine's architecture, as in ``uname -m``. A 64-bit kernel may run a 32-bit system."""
+        """The host's architecture, as in ``uname -m``. A 64-bit kernel may run a 32-bit system."""
         return platform.machine() + ("" if sys.maxsize > 2**32 else " with 32-bit programs")
 
     @cached_property
@@ -107,27 +107,27 @@ class Kernel(Program):
     @cached_property
     def cgroups(self) -> Groups:
         """The control groups that the runtime will use."""
-        v1 = [each for each in self.mounts if each.filesystem == "cgroup"]
-        v2 = next((each for each in self.mounts if each.filesystem == "cgroup2"), None)
-        if memory := next((each for each in v1 if "memory" in each.options), None):
-            controllers = frozenset(option for each in v1 for option in each.options)
-            return Groups("v1 and v2" if v2 else "v1", controllers, memory.target, True, _is_closed(memory))
+        v1 = [mount for mount in self.mounts if mount.filesystem == "cgroup"]
+        v2 = next((mount for mount in self.mounts if mount.filesystem == "cgroup2"), None)
+        if memory := next((mount for mount in v1 if "memory" in mount.options), None):
+            controllers = frozenset(option for mount in v1 for option in mount.options)
+            return Groups("v1 and v2" if v2 else "v1", controllers, memory.target, True, _is_read_only(memory))
         if v2 is None:
             return Groups("")
         top = Path(v2.target)
         controllers = frozenset((top / "cgroup.controllers").read_text().split())
-        return Groups("v2", controllers, v2.target, not (top / "cgroup.type").exists(), _is_closed(v2))
+        return Groups("v2", controllers, v2.target, not (top / "cgroup.type").exists(), _is_read_only(v2))
 
     @cached_property
     def ends_with_session(self) -> bool:
         """Whether systemd kills the processes of this session when its user logs out. Root's sessions are exempt."""
         if not re.search(r"/user-[1-9]\d*\.slice/.*\.scope$", (PROC / "self/cgroup").read_text(), re.MULTILINE):
             return False
-        files = [file for place in LOGIND for file in ([place] if place.is_file() else sorted(place.glob("*.conf")))]
-        said = re.findall(r"^\s*KillUserProcesses\s*=\s*(\w+)", "\n".join(map(Path.read_text, files)), re.MULTILINE)
-        return bool(said) and said[-1].lower() in ("yes", "true", "on", "1")
+        files = [file for path in LOGIND for file in ([path] if path.is_file() else sorted(path.glob("*.conf")))]
+        values = re.findall(r"^\s*KillUserProcesses\s*=\s*(\w+)", "\n".join(map(Path.read_text, files)), re.MULTILINE)
+        return bool(values) and values[-1].lower() in ("yes", "true", "on", "1")
 
 
-def _is_closed(cgroups: Mount) -> bool:
-    """Whether root cannot write to a hierarchy. In a user namespace it may belong to the machine's root."""
+def _is_read_only(cgroups: Mount) -> bool:
+    """Whether root cannot write to a hierarchy. In a user namespace it may belong to the host's root user."""
     return "ro" in cgroups.options or (os.geteuid() == 0 and not os.access(cgroups.target, os.W_OK))

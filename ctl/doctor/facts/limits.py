@@ -1,4 +1,4 @@
-"""Facts about the machine's limits, and about the programs that run on it."""
+"""Facts about the host's limits, and about the programs that run on it."""
 
 import errno
 import os
@@ -13,7 +13,7 @@ from ctl.doctor.facts.program import Program
 
 
 class Limits(Program):
-    """How much there may be of something, and how much there is."""
+    """Kernel limits and their current usage."""
 
     @cached_property
     def inotify_instances_max(self) -> int:
@@ -27,7 +27,7 @@ class Limits(Program):
 
     @cached_property
     def inotify_instances_used(self) -> int:
-        """The number of inotify instances that the cluster's user has. Raises PermissionError if that is another."""
+        """The number of inotify instances of the cluster's user. Raises PermissionError for any other caller."""
         if os.geteuid() != self.user:
             raise PermissionError(errno.EPERM, "root's files", "/proc/PID/fd")
         used = 0
@@ -45,22 +45,22 @@ class Limits(Program):
 
     @cached_property
     def files_used(self) -> int:
-        """Open files of the whole machine."""
+        """The number of open files on the host."""
         return number("fs/file-nr")
 
     @cached_property
     def files_max(self) -> int:
-        """The limit of open files of the whole machine."""
+        """The host's limit of open files."""
         return number("fs/file-max")
 
     @cached_property
     def threads_used(self) -> int:
-        """Threads of the whole machine."""
+        """The number of threads on the host."""
         return int((PROC / "loadavg").read_text().split()[3].partition("/")[2])
 
     @cached_property
     def threads_max(self) -> int:
-        """The limit of threads of the whole machine."""
+        """The host's limit of threads."""
         return min(number("kernel/pid_max"), number("kernel/threads-max"))
 
     @cached_property

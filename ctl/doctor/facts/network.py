@@ -22,11 +22,11 @@ CNI = Path("/etc/cni/net.d")
 
 
 class Network(Program):
-    """The features of the machine's network that pods and services need."""
+    """The features of the host's network that pods and services need."""
 
     @cached_property
     def ports_taken(self) -> list[AddressTaken]:
-        """The addresses that other programs have, and that stopped components need."""
+        """The addresses that stopped components need, but that other programs are using."""
         from ctl.local.running.converge import missing
 
         errors = []
@@ -44,7 +44,7 @@ class Network(Program):
 
     @cached_property
     def routes(self) -> dict[IPv4Network, str]:
-        """The routes to networks that are not the cluster's own, each with its card."""
+        """The routes to networks other than the cluster's, each with its interface."""
         return {route.network: route.card for route in addresses.routes()}
 
     @cached_property

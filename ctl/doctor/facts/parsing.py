@@ -1,4 +1,4 @@
-"""Decodes what the kernel says of mounts and its configuration. Pure."""
+"""Parses mountinfo and the kernel's configuration. Pure."""
 
 import re
 from collections.abc import Iterable
@@ -23,21 +23,21 @@ def parse_mounts(mountinfo: str) -> list[Mount]:
     for line in mountinfo.splitlines():
         before, _, after = line.partition(" - ")
         target, options = before.split()[4:6]
-        filesystem, _, of_all = after.split(" ")[:3]
-        mounts.append(Mount(_unescaped(target), filesystem, frozenset((*options.split(","), *of_all.split(",")))))
+        filesystem, _, super_options = after.split(" ")[:3]
+        mounts.append(Mount(_unescape(target), filesystem, frozenset((*options.split(","), *super_options.split(",")))))
     return mounts
 
 
 def mount_of(path: str, mounts: Iterable[Mount]) -> Mount:
-    """The mount that ``path`` is on. Raises Unseen."""
-    above = [each for each in mounts if each.target == "/" or f"{path}/".startswith(f"{each.target}/")]
+    """The mount that ``path`` is on. Raises FactUnavailable."""
+    above = [mount for mount in mounts if mount.target == "/" or f"{path}/".startswith(f"{mount.target}/")]
     if not above:
-        raise Unseen(f"{path} is on no mount that can be seen")
+        raise Unseen(f"{path} is not on any visible mount")
     # Among mounts with the same target, max takes the first. The caller has sorted them.
     return max(above, key=lambda mount: len(mount.target.rstrip("/")))
 
 
-def _unescaped(text: str) -> str:
+def _unescape(text: str) -> str:
     return re.sub(r"\\([0-7]{3})", lambda match: chr(int(match[1], 8)), text)
 
 

@@ -1,4 +1,4 @@
-"""Facts about the place where the cluster runs, such as a container, and about the rights of its user there."""
+"""Facts about the platform that the cluster runs on, such as a container, and about the user's privileges there."""
 
 import errno
 import json
@@ -24,15 +24,15 @@ SWITCHES = {
     "kernel.unprivileged_userns_clone": 0,
     "user.max_user_namespaces": 0,
 }
-"""The sysctls that can deny users their namespaces, each with the value that does."""
+"""The sysctls that can disable unprivileged user namespaces, each with the value that does."""
 
 
 class Place(Kernel):
-    """What surrounds the cluster."""
+    """The platform that the cluster runs on."""
 
     @cached_property
     def places(self) -> list[str]:
-        """The special places that this process is in, the innermost first."""
+        """The special environments that this process runs in, the innermost first."""
         is_in = {
             USER_NAMESPACE: RIGHTS.is_confined and not rootless_user(),
             CHROOT: self._is_chroot(),
@@ -43,12 +43,15 @@ class Place(Kernel):
         return [place for place in is_in if is_in[place]]
 
     def _is_container(self) -> bool:
-        """Whether systemd says so, or an engine has mounted /etc/hosts. /.dockerenv also gets into machines' disks."""
+        """Whether systemd reports a container, or an engine has mounted /etc/hosts.
+
+        /.dockerenv is not reliable: it also ends up in the disk images of virtual machines.
+        """
         by_systemd = _text(Path("/run/systemd/container")).strip() not in ("", "wsl")
         return by_systemd or any(mount.target == "/etc/hosts" for mount in self.mounts)
 
     def _is_chroot(self) -> bool:
-        """Whether our root is no mount, or a mount that process 1 sees elsewhere. The fields are id and target."""
+        """Whether / is not a mount point, or is a mount that PID 1 sees elsewhere. The fields are ID and target."""
         own, first = (
             {line.split()[0]: line.split()[4] for line in _text(PROC / pid / "mountinfo").splitlines()}
             for pid in ("self", "1")
@@ -59,13 +62,13 @@ class Place(Kernel):
     def refusal(self) -> tuple[str, str] | None:
         """The first step of a container's start that the kernel refuses, and why; see ``trial.py``."""
         if os.geteuid() and not self.user:
-            raise PermissionError(errno.EPERM, "the cluster is root's")
+            raise PermissionError(errno.EPERM, "the cluster belongs to root")
         argv = [sys.executable, "-P", "-m", "ctl.doctor.facts.trial"]
-        done = subprocess.run(argv, capture_output=True, text=True, check=False)
-        if done.returncode:
-            raise Unseen(f"the trial of a container has ended with code {done.returncode}")
-        step, _, why = done.stdout.strip().partition("\n")
-        return (step, why) if step else None
+        result = subprocess.run(argv, capture_output=True, text=True, check=False)
+        if result.returncode:
+            raise Unseen(f"the container test exited with code {result.returncode}")
+        step, _, reason = result.stdout.strip().partition("\n")
+        return (step, reason) if step else None
 
     @cached_property
     def closed_switches(self) -> list[str]:
@@ -78,24 +81,24 @@ class Place(Kernel):
 
     @cached_property
     def has_further_ids(self) -> bool:
-        """Whether a cluster without root has, or would get, more than one id. Raises LabError if newuidmap fails."""
+        """Whether a rootless cluster has, or would get, subordinate IDs. Raises LabError if newuidmap fails."""
         if self.is_held:
             return bool(self._record.ranges)
         if ranges := ids.granted():
             from ctl.local.rootless.entry import HOLDER
 
             argv = [sys.executable, "-I", "-S", str(HOLDER), "doctor", str(CLONE_NEWUSER)]
-            with subprocess.Popen(argv, stdout=subprocess.PIPE) as holder:
+            with subprocess.Popen(argv, stdout=subprocess.PIPE) as keeper:
                 try:
-                    if holder.stdout and holder.stdout.readline() == b"0\n":
-                        ids.write_maps(holder.pid, ranges)
+                    if keeper.stdout and keeper.stdout.readline() == b"0\n":
+                        ids.write_maps(keeper.pid, ranges)
                 finally:
-                    holder.kill()
+                    keeper.kill()
         return bool(ranges)
 
     @cached_property
     def has_cgroup(self) -> bool:
-        """Whether a cluster without root has, or would get, a cgroup from the user's systemd."""
+        """Whether a rootless cluster has, or would get, a cgroup from the user's systemd."""
         from ctl.local.running.boot import unit_name
 
         return bool(self._record.has_cgroup if self.is_held else limits.scope_command(unit_name(self.layout)))
@@ -108,7 +111,7 @@ class Place(Kernel):
 
     @cached_property
     def lingers(self) -> bool:
-        """Whether the user's systemd goes on after the last logout."""
+        """Whether the user's systemd keeps running after the last logout."""
         import pwd
 
         with suppress(KeyError):
@@ -117,7 +120,7 @@ class Place(Kernel):
 
     @cached_property
     def is_held(self) -> bool:
-        """Whether the namespaces of a cluster without root exist."""
+        """Whether the namespaces of a rootless cluster exist."""
         return bool(self._record.holder.alive())
 
     @cached_property

@@ -34,22 +34,24 @@ class Program:
     @cached_property
     def as_root(self) -> str:
         """The command line that runs this command as root."""
-        return with_sudo([*self._place, "doctor"])
+        return with_sudo([*self._state_dir_args, "doctor"])
 
     @cached_property
     def ctl(self) -> str:
         """The command line of ``ctl`` for this cluster."""
-        return as_typed(self._place)
+        return as_typed(self._state_dir_args)
 
     @property
-    def _place(self) -> list[str]:
+    def _state_dir_args(self) -> list[str]:
         return [] if self.layout.is_default else ["--state-dir", str(self.layout.state_dir)]
 
     @cached_property
     def settings(self) -> Settings:
         """The cluster's stored settings, or those that it would choose now. Raises LabError."""
-        is_apart = self.user and self.layout.settings.exists() and self.layout.run.exists()  # it has its own addresses
-        return read_settings(self.layout) if is_apart else settle(self.layout)
+        is_isolated = (
+            self.user and self.layout.settings.exists() and self.layout.run.exists()
+        )  # it has its own addresses
+        return read_settings(self.layout) if is_isolated else settle(self.layout)
 
     @cached_property
     def logs(self) -> Path:
@@ -73,7 +75,7 @@ class Program:
 
     @cached_property
     def system_call_failure(self) -> str:
-        """The error of a trial of the system calls that a build of Python may lack; empty if they work."""
+        """The error from testing the system calls that a build of Python may lack; empty if they work."""
         try:
             os.close(compat.memfd_create("doctor"))
             with os.fdopen(compat.pidfd_open(os.getpid())) as pidfd:
@@ -89,21 +91,21 @@ class Program:
         from importlib import metadata
 
         try:
-            needed = [each for each in metadata.requires("knarr") or () if ";" not in each]
+            needed = [requirement for requirement in metadata.requires("knarr") or () if ";" not in requirement]
         except metadata.PackageNotFoundError as err:
-            raise Unseen("knarr runs without being installed") from err
+            raise Unseen("knarr is running without being installed") from err
         versions = dict.fromkeys(needed, "")
-        for each in needed:
+        for requirement in needed:
             with suppress(metadata.PackageNotFoundError):
-                versions[each] = metadata.version(re.split(r"[^\w.-]", each, maxsplit=1)[0])
+                versions[requirement] = metadata.version(re.split(r"[^\w.-]", requirement, maxsplit=1)[0])
         return versions
 
     @cached_property
     def foreign_packages(self) -> dict[str, str]:
-        """Our package names for which Python finds another package, and its path."""
+        """The names of knarr's packages that another package shadows, each with that package's path."""
         return ours.foreign()
 
     @cached_property
     def shared_packages(self) -> dict[str, str]:
-        """Our package directories into which another distribution was installed, and its name."""
+        """The directories of knarr's packages that another distribution shares, each with its name."""
         return ours.shared()

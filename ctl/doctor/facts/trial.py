@@ -1,7 +1,7 @@
-"""``python -m ctl.doctor.facts.trial``: does what the start of a container does, in namespaces that end with it.
+"""``python -m ctl.doctor.facts.trial``: performs the steps of a container start, in temporary namespaces.
 
-It prints the first step that the kernel refuses, and the reason on a second line. No file shows all that may refuse:
-capabilities, seccomp filters, AppArmor, masked paths.
+It prints the first step that the kernel refuses, and the reason on a second line. A real test is needed because no file
+shows everything that can deny a step: capabilities, seccomp filters, AppArmor, masked paths.
 """
 
 import os
@@ -16,8 +16,8 @@ from knarr.linux.netlink import NETLINK_NETFILTER, Netlink
 from knarr.linux.nft import GETTABLE, dump
 from knarr.linux.rights import read_rights
 
-USER, NAMESPACES, NETWORK = "make a user namespace", "make namespaces", "change the network"
-MOUNT, SYSTEM, OVERLAY = "mount file systems", "use /proc and /sys of its own", "mount overlayfs"
+USER, NAMESPACES, NETWORK = "create a user namespace", "create namespaces", "change the network"
+MOUNT, SYSTEM, OVERLAY = "mount file systems", "use its own /proc and /sys", "mount overlayfs"
 
 
 def steps() -> Iterator[str]:
@@ -30,10 +30,10 @@ def steps() -> Iterator[str]:
             Path("/proc/self", name).write_text(text)
         unshare(linux.CLONE_NEWNET)
     yield NAMESPACES
-    with Netlink(NETLINK_NETFILTER) as machine:
+    with Netlink(NETLINK_NETFILTER) as host_netlink:
         unshare(linux.CLONE_NEWNS | linux.CLONE_NEWNET | linux.CLONE_NEWPID | linux.CLONE_NEWUTS | linux.CLONE_NEWIPC)
         yield NETWORK
-        machine.request(dump(GETTABLE))
+        host_netlink.request(dump(GETTABLE))
     if os.fork():  # only a child is in the new pid namespace
         sys.exit(os.waitstatus_to_exitcode(os.wait()[1]))
     yield MOUNT
@@ -47,18 +47,20 @@ def steps() -> Iterator[str]:
     mount("trial", "/sys", "tmpfs", inert)
     for name in ("lower", "upper", "work"):
         Path("/sys", name).mkdir()
-    marks = ",userxattr" if read_rights().is_confined else ""  # RIGHTS is that of the namespace before
-    mount("trial", "/sys/lower", "overlay", 0, f"lowerdir=/sys/lower,upperdir=/sys/upper,workdir=/sys/work{marks}")
+    xattr_option = ",userxattr" if read_rights().is_confined else ""  # RIGHTS describes the previous namespace
+    mount(
+        "trial", "/sys/lower", "overlay", 0, f"lowerdir=/sys/lower,upperdir=/sys/upper,workdir=/sys/work{xattr_option}"
+    )
 
 
 def main() -> None:
-    """Do the steps."""
-    begun = []
+    """Run the steps."""
+    started = []
     try:
         for step in steps():
-            begun.append(step)
+            started.append(step)
     except OSError as err:
-        print(begun[-1], os.strerror(err.errno or 0), sep="\n")
+        print(started[-1], os.strerror(err.errno or 0), sep="\n")
 
 
 if __name__ == "__main__":

@@ -1,1 +1,1 @@
-"""An etcd cluster that exists already, as the store of a cluster."""
+"""Support for an external etcd cluster as the store."""

@@ -1,4 +1,4 @@
-"""Ask an etcd cluster how it is, and say in a sentence why it cannot be used."""
+"""Checks the health of an external etcd cluster, and explains why it cannot be used."""
 
 import asyncio
 import os
@@ -14,13 +14,13 @@ from raftstore import errors
 from raftstore.client import Client
 
 OLDEST = (3, 4)
-"""The first version whose watches tell how far they are, which the API server needs."""
+"""The first version with progress notifications for watches, which the API server needs."""
 ANSWER_S = 5.0
-"""How long a member may take to answer, seconds."""
+"""How long a member may take to respond, in seconds."""
 
 
 class NoAnswer(LabError):
-    """Etcd cannot be used at the moment; it may be later."""
+    """etcd is temporarily unavailable."""
 
 
 def client(layout: Layout, settings: Settings, timeout_s: float = ANSWER_S) -> Client:
@@ -33,10 +33,10 @@ async def answers(layout: Layout, settings: Settings) -> dict[str, pb.StatusResp
     """The status of each member of etcd, or its error. Raises LabError if none can be used, or one never will."""
     urls, tls = store_of(layout, settings)
     statuses = dict(zip(urls, await asyncio.gather(*(_status(url, tls) for url in urls)), strict=True))
-    failed = [each for each in statuses.values() if isinstance(each, LabError)]
-    for each in failed:
-        if len(failed) == len(urls) or not isinstance(each, NoAnswer):
-            raise each
+    failed = [status for status in statuses.values() if isinstance(status, LabError)]
+    for error in failed:
+        if len(failed) == len(urls) or not isinstance(error, NoAnswer):
+            raise error
     for url, status in statuses.items():
         if isinstance(status, pb.StatusResponse) and version_of(status.version) < OLDEST:
             oldest = ".".join(map(str, OLDEST))
@@ -45,18 +45,21 @@ async def answers(layout: Layout, settings: Settings) -> dict[str, pb.StatusResp
 
 
 async def health(layout: Layout, settings: Settings) -> tuple[bool, str]:
-    """Whether etcd can be used, and what there is to say about it."""
+    """Whether etcd can be used, and its version or the error."""
     try:
         statuses = await answers(layout, settings)
         async with client(layout, settings) as etcd:
-            await etcd.range(b"health")  # as etcdctl asks: only a cluster with a leader answers
+            await etcd.range(b"health")  # as in etcdctl: only a cluster with a leader responds
     except LabError as err:
         return False, str(err)
     except errors.EtcdError as err:
         return False, str(unusable(settings, err))
-    versions = sorted({each.version for each in statuses.values() if isinstance(each, pb.StatusResponse)})
-    silent = [url for url, each in statuses.items() if isinstance(each, LabError)]
-    return True, f"etcd {' and '.join(versions)}{', no answer from ' if silent else ''}{' and '.join(silent)}"
+    versions = sorted({status.version for status in statuses.values() if isinstance(status, pb.StatusResponse)})
+    unreachable = [url for url, status in statuses.items() if isinstance(status, LabError)]
+    return (
+        True,
+        f"etcd {' and '.join(versions)}{', no response from ' if unreachable else ''}{' and '.join(unreachable)}",
+    )
 
 
 def version_of(text: str) -> tuple[int, ...]:
@@ -65,35 +68,35 @@ def version_of(text: str) -> tuple[int, ...]:
 
 
 async def _status(url: str, tls: TLS | None) -> pb.StatusResponse | LabError:
-    place = urlsplit(url)
+    parts = urlsplit(url)
     try:
         context = tls.client_context() if tls is not None else None
-        async with asyncio.timeout(ANSWER_S):  # a plain connection first, since its errors say more
-            _, writer = await asyncio.open_connection(place.hostname, place.port, ssl=context)
+        async with asyncio.timeout(ANSWER_S):  # a plain connection first, because its errors are more specific
+            _, writer = await asyncio.open_connection(parts.hostname, parts.port, ssl=context)
             writer.close()
         async with Client([url], tls, ANSWER_S) as member:
             return await member.status()
     except ssl.SSLCertVerificationError as err:
-        return LabError(f"{url} has no certificate of the --store-ca for this name: {err.verify_message}")
+        return LabError(f"{url} has no certificate for this name that is signed by --store-ca: {err.verify_message}")
     except ssl.SSLError as err:
-        return LabError(f"{url} does not speak TLS as expected ({err.reason}): is it http://, or another program's?")
+        return LabError(f"{url} does not speak TLS as expected ({err.reason}): is it http://, or another program?")
     except TimeoutError:
-        return NoAnswer(f"etcd does not answer at {url}: is the address right, and does a firewall let it through?")
+        return NoAnswer(f"etcd does not respond at {url}: check the address, and that no firewall blocks it")
     except OSError as err:
-        return NoAnswer(f"etcd does not answer at {url}: {os.strerror(err.errno) if err.errno else err}")
+        return NoAnswer(f"etcd does not respond at {url}: {os.strerror(err.errno) if err.errno else err}")
     except errors.Unavailable as err:
         if tls is not None:
             return LabError(
-                f"{url} refuses the certificate: give --store-certificate and --store-key, signed by the CA that etcd "
-                f"has as --trusted-ca-file ({err})"
+                f"{url} refuses the certificate: specify --store-certificate and --store-key, signed by the CA that "
+                f"etcd has as --trusted-ca-file ({err})"
             )
-        return NoAnswer(f"{url} does not answer as etcd does: is it https://, or another program's? ({err})")
+        return NoAnswer(f"{url} does not respond like etcd: is it https://, or another program? ({err})")
     except errors.EtcdError as err:
-        return LabError(f"{url} does not answer as etcd does: {err}")
+        return LabError(f"{url} does not respond like etcd: {err}")
 
 
 def unusable(settings: Settings, err: errors.EtcdError) -> LabError:
-    """The error for an etcd that answers, but does not do what it is asked."""
+    """The error for an etcd that is reachable, but fails a request."""
     if isinstance(err, errors.Unavailable):
         return NoAnswer(
             f"the etcd cluster at {settings.store} has no leader: more than half of its members must run and reach "

@@ -1,4 +1,4 @@
-"""Copy the objects of a cluster from an etcd cluster, and into one."""
+"""Exports the objects of a cluster from an external etcd cluster, and imports them into one."""
 
 from collections.abc import Sequence
 from contextlib import suppress
@@ -17,7 +17,7 @@ OPS_MAX, BYTES_MAX = 100, 1 << 20
 
 
 def is_copied(pair: Any) -> bool:
-    """Whether a key belongs into another store: not what ends by itself, nor what API servers note. Pure."""
+    """Whether to copy a key to another store. Leased keys and the API servers' internal keys are skipped. Pure."""
     return bool(pair.key.startswith(ROOT) and not pair.key.startswith(HIDDEN) and not pair.lease)
 
 
@@ -38,7 +38,7 @@ async def read_objects(layout: Layout, settings: Settings) -> list[tuple[bytes, 
 
 
 async def write_objects(layout: Layout, settings: Settings, objects: Sequence[tuple[bytes, bytes]]) -> None:
-    """Fill an etcd in which nobody has objects; if that fails, remove them again. Raises LabError."""
+    """Write objects to an etcd that has none; if that fails, remove them again. Raises LabError."""
     await claim(layout, settings)
     async with client(layout, settings) as etcd:
         try:
@@ -53,7 +53,7 @@ async def write_objects(layout: Layout, settings: Settings, objects: Sequence[tu
 
 
 def batches(objects: Sequence[tuple[bytes, bytes]]) -> list[list[tuple[bytes, bytes]]]:
-    """Parts that etcd accepts as transactions. Pure."""
+    """Split objects into batches that etcd accepts as transactions. Pure."""
     parts: list[list[tuple[bytes, bytes]]] = [[]]
     size = 0
     for key, value in objects:

@@ -1,4 +1,4 @@
-"""The flags that name an etcd cluster, and the files with which it is used."""
+"""The flags that specify an external etcd cluster and its TLS files."""
 
 from dataclasses import dataclass
 from pathlib import Path
@@ -30,40 +30,40 @@ NO_FILES = Files()
 options = cli.options(
     flag("store"),
     cli.option("--store-ca", type=cli.PATH, metavar="FILE", help="CA that signed etcd's certificates."),
-    cli.option("--store-certificate", type=cli.PATH, metavar="FILE", help="Certificate for etcd, if it asks."),
+    cli.option("--store-certificate", type=cli.PATH, metavar="FILE", help="Client certificate, if etcd requires one."),
     cli.option("--store-key", type=cli.PATH, metavar="FILE", help="Key of --store-certificate."),
     flag("store_prefix"),
 )
 """The flags that name an etcd cluster and its files."""
 
 
-def taken_out(asked: dict[str, Any]) -> Files:
-    """Remove the files from the values of all flags, which leaves settings, and return them."""
-    return Files(asked.pop("store_ca"), asked.pop("store_certificate"), asked.pop("store_key"))
+def taken_out(flags: dict[str, Any]) -> Files:
+    """Remove the TLS files from the flag values, which leaves only settings, and return them."""
+    return Files(flags.pop("store_ca"), flags.pop("store_certificate"), flags.pop("store_key"))
 
 
-def check_choice(layout: Layout, asked: str | None) -> None:
-    """Raise LabError if ``asked`` names etcd for a cluster that has another store."""
-    if not asked or not layout.settings.exists() or (before := read_settings(layout)).store:
+def check_choice(layout: Layout, endpoints: str | None) -> None:
+    """Raise LabError if ``endpoints`` selects etcd for a cluster that has another store."""
+    if not endpoints or not layout.settings.exists() or (before := read_settings(layout)).store:
         return
     if before.joined:
-        raise LabError(f"this machine is a node of the cluster of {before.joined}, whose control planes have the store")
+        raise LabError(f"this host is a node of the cluster of {before.joined}, whose control planes have the store")
     if (layout.state_dir / "store").exists():
         raise LabError(
-            "this cluster has its objects in a store of its own. To move them to etcd, run 'ctl backup create FILE', "
+            "this cluster keeps its objects in the built-in store. To move them to etcd, run 'ctl backup create FILE', "
             f"then 'ctl down --purge', which also removes images and volumes, then 'ctl backup restore FILE "
-            f"--store-endpoints {asked}' with the other --store flags, and 'ctl up'"
+            f"--store-endpoints {endpoints}' with the other --store flags, and 'ctl up'"
         )
 
 
 def check_reach(urls: str) -> None:
-    """Raise LabError if other machines cannot use these URLs of etcd."""
+    """Raise LabError if other hosts cannot use these URLs of etcd."""
     for url in urls.split(","):
         host = urlsplit(url).hostname or ""
         if host == "localhost" or host.startswith("127.") or host == "::1":
             raise LabError(
-                f"other machines cannot reach etcd at {url}: run 'ctl down', and 'ctl up --store-endpoints' with "
-                "addresses that they reach"
+                f"other hosts cannot reach etcd at {url}: run 'ctl down', and 'ctl up --store-endpoints' with "
+                "addresses that they can reach"
             )
 
 
@@ -74,7 +74,7 @@ def place(directory: Path, settings: Settings, files: Files) -> None:
     if files and not is_encrypted:
         raise LabError("--store-ca, --store-certificate and --store-key are for URLs with https://")
     if bool(files.certificate) != bool(files.key):
-        raise LabError("--store-certificate and --store-key belong together: give both")
+        raise LabError("--store-certificate and --store-key must be specified together")
     if is_encrypted and not files.ca and not (directory / f"{ETCD_CA}.crt").exists():
         raise LabError("etcd with https:// needs --store-ca, the file with the CA that signed its certificates")
     names = {f"{ETCD_CA}.crt": files.ca, f"{ETCD}.crt": files.certificate, f"{ETCD}.key": files.key}
@@ -85,4 +85,4 @@ def place(directory: Path, settings: Settings, files: Files) -> None:
             except OSError as err:
                 raise LabError(f"cannot read {file}: {err.strerror or err}") from err
     if is_encrypted and not (directory / f"{ETCD}.crt").exists():
-        make_pair(directory, ETCD)  # an etcd that asks for no certificate never sees it
+        make_pair(directory, ETCD)  # a placeholder: it is not sent unless etcd requests a client certificate

@@ -1,7 +1,7 @@
-"""The owner of the objects in an etcd cluster: a mark beside them has the hash of the CA of the cluster that they
-belong to.
+"""Records which cluster owns the objects in an external etcd cluster.
 
-So no cluster takes, or overwrites, the objects of another.
+An owner key next to the objects holds the hash of that cluster's CA, so that no cluster adopts or overwrites the
+objects of another.
 """
 
 import asyncio
@@ -21,18 +21,18 @@ from raftstore import errors
 from raftstore.client import Client, op_put, op_range, prefix_end
 
 ROOT = b"/registry/"
-"""Our objects are below it, as those of Kubernetes, after the prefix that the user chose."""
+"""The prefix of all objects, as in Kubernetes. It follows the prefix that the user chose."""
 HIDDEN = ROOT + b"."
-"""The prefix of the API servers' own keys. Their content it is of no use in another store."""
+"""The prefix of the API servers' internal keys. They are of no use in another store."""
 MARK = HIDDEN + b"cluster"
 """The key with the hash of the CA, and the name of the first node."""
 WAIT_S, RETRY_S = 300.0, 1.0
-"""How long a cluster that starts with its machine waits for etcd, seconds."""
+"""How long a cluster that starts at boot waits for etcd, in seconds."""
 
 
 def check(layout: Layout, settings: Settings, files: Files = NO_FILES, is_new: bool = False) -> None:
     """Raise LabError if etcd cannot be used with these settings and files, or has objects that are not this cluster's.
-    Changes nothing. ``is_new``: there may be no objects at all, not even this cluster's."""
+    Changes nothing. ``is_new``: there must be no objects at all, not even this cluster's."""
     with tempfile.TemporaryDirectory() as scratch:
         trial = Layout(Path(scratch))
         trial.pki.mkdir(mode=0o700)
@@ -51,7 +51,7 @@ async def _check(trial: Layout, settings: Settings, own: str, was_up: bool) -> N
             count = (await etcd.range(ROOT, prefix_end(ROOT), count_only=True)).count
         except errors.EtcdError as err:
             raise unusable(settings, err) from err
-    _refuse(settings, mark[0].value.decode() if mark else "", count, own, was_up)
+    _check_ownership(settings, mark[0].value.decode() if mark else "", count, own, was_up)
 
 
 def _identity(layout: Layout) -> str:
@@ -63,34 +63,34 @@ def _identity(layout: Layout) -> str:
 
 
 def obstacle(settings: Settings, mark: str, count: int, own: str, was_up: bool) -> str:
-    """Why this cluster cannot use the keys that are there; empty if it can. Pure.
+    """Why this cluster cannot use the existing keys; empty if it can. Pure.
 
-    ``mark``: the value of the mark, or empty. ``count``: of keys. ``own``: the hash of the cluster's CA. ``was_up``:
+    ``mark``: the owner key's value, or empty. ``count``: of keys. ``own``: the hash of the cluster's CA. ``was_up``:
     whether the cluster had objects before.
     """
-    place = f"{settings.store_prefix}{ROOT.decode()}"
+    prefix = f"{settings.store_prefix}{ROOT.decode()}"
     owner, _, node = mark.partition(" ")
     if owner and owner == own:
         return ""
     if count:
-        whose = f"another knarr cluster, which began on {node}" if owner else "somebody else"
+        owner_name = f"another knarr cluster, which was created on {node}" if owner else "another application"
         return (
-            f"the etcd cluster at {settings.store} has objects of {whose}, below {place}: choose another "
-            f"--store-prefix, such as /knarr-{settings.node_name}. If nobody needs them, '{removal(settings)}' removes "
-            "them"
+            f"the etcd cluster at {settings.store} has objects of {owner_name}, below {prefix}: choose another "
+            f"--store-prefix, such as /knarr-{settings.node_name}. If they are not needed, '{removal(settings)}' "
+            "removes them"
         )
     if was_up:
         return (
-            f"the etcd cluster at {settings.store} has none of this cluster's objects below {place}: name the one that "
-            "has them. If they are lost, copy the volumes and backups that you need out of the state directory, then "
-            "run 'ctl down --purge', and 'ctl backup restore'"
+            f"the etcd cluster at {settings.store} has none of this cluster's objects below {prefix}: specify the one "
+            "that has them. If they are lost, copy the volumes and backups that you need out of the state directory, "
+            "then run 'ctl down --purge', and 'ctl backup restore'"
         )
     return ""
 
 
-def _refuse(settings: Settings, mark: str, count: int, own: str, was_up: bool) -> None:
-    if why := obstacle(settings, mark, count, own, was_up):
-        raise LabError(why)
+def _check_ownership(settings: Settings, mark: str, count: int, own: str, was_up: bool) -> None:
+    if reason := obstacle(settings, mark, count, own, was_up):
+        raise LabError(reason)
 
 
 def removal(settings: Settings) -> str:
@@ -99,14 +99,14 @@ def removal(settings: Settings) -> str:
 
 
 async def claim(layout: Layout, settings: Settings) -> None:
-    """Mark the keys as this cluster's, if nobody has any there. Waits for etcd. Raises LabError."""
-    end = asyncio.get_running_loop().time() + WAIT_S
+    """Claim the keys for this cluster, if there are none yet. Waits for etcd. Raises LabError."""
+    deadline = asyncio.get_running_loop().time() + WAIT_S
     async with client(layout, settings) as etcd:
         while True:
             try:
                 return await _claim(etcd, settings, _identity(layout), layout.config.exists())
             except errors.Unavailable as err:
-                if asyncio.get_running_loop().time() > end:
+                if asyncio.get_running_loop().time() > deadline:
                     raise unusable(settings, err) from err
             except errors.EtcdError as err:
                 raise unusable(settings, err) from err
@@ -115,10 +115,10 @@ async def claim(layout: Layout, settings: Settings) -> None:
 
 async def _claim(etcd: Client, settings: Settings, own: str, was_up: bool) -> None:
     if not was_up:
-        nobody = pb.Compare(key=ROOT, range_end=prefix_end(ROOT), target=pb.Compare.CREATE, create_revision=0)
+        no_keys = pb.Compare(key=ROOT, range_end=prefix_end(ROOT), target=pb.Compare.CREATE, create_revision=0)
         mark = f"{own} {settings.node_name}".encode()
-        if (await etcd.txn([nobody], [op_put(MARK, mark)], [op_range(MARK)])).succeeded:
+        if (await etcd.txn([no_keys], [op_put(MARK, mark)], [op_range(MARK)])).succeeded:
             return
     response = await etcd.range(MARK)
     count = (await etcd.range(ROOT, prefix_end(ROOT), count_only=True)).count
-    _refuse(settings, response.kvs[0].value.decode() if response.kvs else "", count, own, was_up)
+    _check_ownership(settings, response.kvs[0].value.decode() if response.kvs else "", count, own, was_up)

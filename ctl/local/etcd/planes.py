@@ -1,6 +1,6 @@
-"""The control planes of a cluster whose objects are in an etcd cluster of its own: each notes itself there.
+"""The membership list of a cluster that uses an external etcd: each control plane registers itself there.
 
-It has the methods of ``raftstore.peerclient.Members`` that the commands for members of our own store use.
+It implements the methods of ``raftstore.peerclient.Members`` that the membership commands use for the built-in store.
 """
 
 import asyncio
@@ -19,12 +19,12 @@ from raftstore.client import Client, prefix_end
 from raftstore.peerclient import Report
 
 NOTES = HIDDEN + b"control-planes/"
-"""One key for each, with its name; the value is the URL by which ``Settings.members`` names it."""
+"""One key per control plane, by name; the value is its URL in ``Settings.members``."""
 ANSWER_S = 3.0
 
 
 class Planes:
-    """Use it with ``async with``. Methods raise EtcdError."""
+    """The registered control planes. An async context manager; methods raise EtcdError."""
 
     def __init__(self, layout: Layout, settings: Settings) -> None:
         self._etcd, self._layout, self._settings = client(layout, settings), layout, settings
@@ -36,7 +36,7 @@ class Planes:
         await self._etcd.aclose()
 
     async def note(self) -> None:
-        """Note that this machine is a control plane."""
+        """Register this host as a control plane."""
         await self._etcd.put(NOTES + self._settings.node_name.encode(), self._settings.store_peer.encode())
 
     async def list(self) -> Sequence[Member]:
@@ -49,7 +49,7 @@ class Planes:
         ]
 
     async def reports(self) -> Sequence[Report]:
-        """All control planes, with the URLs of those whose API servers answer."""
+        """All control planes, with the URLs of those whose API servers respond."""
         return await asyncio.gather(*map(self._report, await self.list()))
 
     async def _report(self, plane: Member) -> Report:
@@ -62,14 +62,14 @@ class Planes:
         return Report(plane, plane.peerURLs[0])
 
     async def remove(self, id: int) -> None:
-        """Forget a control plane."""
+        """Unregister a control plane."""
         for plane in await self.list():
             if id == plane.ID:
                 await self._etcd.delete_range(NOTES + plane.name.encode())
 
 
 async def enter(layout: Layout, settings: Settings) -> None:
-    """Mark the objects in etcd as this cluster's, and note this machine among its control planes, if there are several.
+    """Claim the objects in etcd for this cluster, and register this host as a control plane, if there are several.
     Raises LabError."""
     await claim(layout, settings)
     if settings.members:
@@ -81,5 +81,5 @@ async def enter(layout: Layout, settings: Settings) -> None:
 
 
 def id_of(name: str) -> int:
-    """A number for a name, the same on all machines. Pure."""
+    """The member ID for a name, the same on all hosts. Pure."""
     return int.from_bytes(hashlib.sha256(name.encode()).digest()[:8])

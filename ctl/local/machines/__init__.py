@@ -1,1 +1,1 @@
-"""A cluster on several machines: how they find each other, and their control planes."""
+"""Clusters that span several hosts: discovery, joining, and control plane membership."""

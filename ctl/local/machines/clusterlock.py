@@ -1,6 +1,6 @@
-"""One machine of a cluster is upgraded at a time: it holds a Lease in the cluster meanwhile.
+"""A Lease that ensures that only one host of a cluster is upgraded at a time.
 
-When two want it at the same moment, the store decides. A machine that dies gives it back by its silence.
+If two hosts request it at the same moment, the store decides. If its holder dies, the Lease expires.
 """
 
 import threading
@@ -21,37 +21,37 @@ if TYPE_CHECKING:
 
 NAMESPACE, NAME = UPGRADE_LEASE
 LEASE_S, RENEW_S = 180, 20.0
-"""After how long a silent machine has lost the Lease, which is longer than clocks differ, and how often it is renewed.
-A cluster with one control plane takes no renewals while that restarts."""
+"""The duration of the Lease, which exceeds any tolerated clock skew, and its renewal interval. A cluster with one
+control plane accepts no renewals while it restarts."""
 ANSWER_S, TRIES, PAUSE_S = 5.0, 5, 1.0
-"""How long an API server may take, and how often all are asked, since busy ones accept no connection in time."""
+"""The timeout for an API server, and how often all are tried, because a busy one may not accept in time."""
 
 
 @contextmanager
 def alone(layout: Layout, settings: Settings, force: bool = False) -> Iterator[None]:
-    """Keep other machines from being upgraded during the block. ``force``: even if one is.
+    """Prevent upgrades of other hosts during the block. ``force``: proceed even if one is being upgraded.
 
-    Without an answer of the cluster the block runs all the same: an upgrade may be what mends it. Raises LabError.
+    If the cluster does not respond, the block runs anyway: the upgrade may be what fixes it. Raises LabError.
     """
     if not layout.admin_tls().ca.exists():  # only the node runtime has run here, so there is no cluster yet
         yield
         return
-    lock, ended = _Lock(layout, settings), threading.Event()
+    lock, stopped = _Lock(layout, settings), threading.Event()
     lock.take(force)
-    renewal = threading.Thread(target=lock.keep, args=(ended,), name="renewal", daemon=True)
+    renewal = threading.Thread(target=lock.keep, args=(stopped,), name="renewal", daemon=True)
     renewal.start()
     try:
         yield
     finally:
-        ended.set()
+        stopped.set()
         renewal.join()
         lock.release()
 
 
 def holder(lease: "Lease", now: float) -> str:
-    """The node whose machine is being upgraded; empty if there is none any more. Pure."""
-    is_over = abs(times.seconds_since(lease.spec.renewTime, now)) > lease.spec.leaseDurationSeconds
-    return "" if is_over else lease.spec.holderIdentity
+    """The node that is being upgraded; empty if the Lease has expired. Pure."""
+    is_expired = abs(times.seconds_since(lease.spec.renewTime, now)) > lease.spec.leaseDurationSeconds
+    return "" if is_expired else lease.spec.holderIdentity
 
 
 class _Lock:
@@ -62,30 +62,30 @@ class _Lock:
         self._client = Client(api_servers(layout, settings), layout.admin_tls(), ANSWER_S, blocking=True)
 
     def take(self, force: bool) -> None:
-        """Write this machine into the Lease. Raises LabError if there is another one."""
+        """Acquire the Lease. Raises LabError if another host holds it."""
         from control.client import errors
 
         failures = 0
         while failures < TRIES:
             try:
                 return self._write(force)
-            except (errors.AlreadyExists, errors.Conflict, errors.NotFound):  # somebody was quicker
+            except (errors.AlreadyExists, errors.Conflict, errors.NotFound):  # lost a race with another host
                 continue
             except errors.ApiError:
                 failures += 1
                 time.sleep(PAUSE_S)
 
-    def keep(self, ended: threading.Event) -> None:
-        """Renew the Lease until ``ended``, or until another machine has taken it."""
+    def keep(self, stopped: threading.Event) -> None:
+        """Renew the Lease until ``stopped`` is set, or until another host has taken it."""
         from control.client import errors
 
         with suppress(LabError):
-            while not ended.wait(RENEW_S):
+            while not stopped.wait(RENEW_S):
                 with suppress(errors.ApiError):
                     self._write(force=False)
 
     def release(self) -> None:
-        """Remove the Lease if it is still ours."""
+        """Remove the Lease if this host still holds it."""
         from control.client import errors
         from knarr.rpc.calls import finish
         from protos.k8s.coordination_v1_pb2 import Lease
@@ -109,8 +109,8 @@ class _Lock:
         if other not in ("", self._node) and not force:
             since = times.human_duration(times.seconds_since(lease.spec.acquireTime))
             raise LabError(
-                f"this machine is not to be upgraded now: {other} is, for {since} already, and the cluster can miss "
-                f"one machine at a time. Run this again when {other} is done"
+                f"this host cannot be upgraded now: {other} has been upgrading for {since}, and the cluster can only "
+                f"lose one host at a time. Run this again when {other} is done"
             )
         spec = lease.spec
         spec.renewTime.CopyFrom(times.now_micro())

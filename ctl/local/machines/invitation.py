@@ -1,4 +1,4 @@
-"""The facts that other machines need to join the cluster, as objects that they may read. Pure.
+"""Builds the API objects that publish what other hosts need to join the cluster. Pure.
 
 Source: kubeadm's reference, "Implementation details": the objects of token-based discovery and of TLS bootstrap.
 """
@@ -16,7 +16,7 @@ from protos.k8s import rbac_v1_pb2 as rbac
 from protos.k8s.core_v1_pb2 import ConfigMap
 
 SETTINGS, SETTINGS_NAMESPACE = NAME, NAMESPACE
-"""The ConfigMap with the settings that all machines of a cluster share."""
+"""The ConfigMap with the settings that all hosts of a cluster share."""
 API = "rbac.authorization.k8s.io"
 ANONYMOUS = "system:anonymous"
 
@@ -27,24 +27,24 @@ def write_shared(settings: Settings, api: str) -> dict[str, str]:
     return {"settings.json": json.dumps(shared), KEY: api.replace(",", "\n") + "\n"}
 
 
-def read_shared(machine: Settings, data: dict[str, str]) -> Settings:
-    """The settings of ``machine`` as a node of the cluster that wrote ``data``. Raises ValueError, KeyError, TypeError.
+def read_shared(local: Settings, data: dict[str, str]) -> Settings:
+    """The settings of ``local`` as a node of the cluster that wrote ``data``. Raises ValueError, KeyError, TypeError.
 
     Every version writes ``network`` and ``api``. A setting that the cluster's version does not know keeps its default.
     """
     shared = json.loads(data["settings.json"])
-    node = replace(machine, **meant_for(NODES, shared))
+    node = replace(local, **meant_for(NODES, shared))
     return replace(node, network=int(shared["network"]), joined=str(shared["api"]))
 
 
 def kubeconfig(server: str, ca: str) -> str:
-    """The text that the tokens sign: where the cluster answers, and its CA (base64 of PEM)."""
+    """The kubeconfig that the tokens sign: the cluster's URL and its CA (base64 of PEM)."""
     cluster = {"name": "", "cluster": {"server": server, "certificate-authority-data": ca}}
     return json.dumps({"apiVersion": "v1", "kind": "Config", "clusters": [cluster]}, separators=(",", ":"))
 
 
 def objects(settings: Settings, ca: str, api: str = "") -> Iterator[Any]:
-    """The objects that open a cluster to machines with a token. ``api``: the API servers, if there are several."""
+    """The objects that let hosts with a token join a cluster. ``api``: the API servers, if there are several."""
     server = f"https://{settings.at(settings.node_ip, 'rest')}"
     yield ConfigMap(metadata={"name": INFO, "namespace": INFO_NAMESPACE}, data={KUBECONFIG: kubeconfig(server, ca)})
     shared = write_shared(settings, api or settings.at(settings.node_ip, "apiserver"))

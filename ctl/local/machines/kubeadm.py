@@ -1,4 +1,4 @@
-"""The settings that a kubeadm cluster publishes for the machines that join it. ``read`` is pure.
+"""The settings that a kubeadm cluster publishes for the hosts that join it. ``read`` is pure.
 
 Source: kubeadm's reference, "Implementation details": the ConfigMaps ``kubeadm-config`` and ``kubelet-config``. A
 cluster with the addon kube-proxy also has one of this name.
@@ -27,7 +27,7 @@ CLUSTER, KUBELET, PROXY = "kubeadm-config", "kubelet-config", "kube-proxy"
 YEAR = timedelta(days=365)
 READ = (
     *("nodes", "pods", "namespaces", "services", "endpoints", "endpointslices.discovery.k8s.io"),
-    *(f"{each}.networking.k8s.io" for each in ("networkpolicies", "ingresses", "ingressclasses")),
+    *(f"{resource}.networking.k8s.io" for resource in ("networkpolicies", "ingresses", "ingressclasses")),
 )
 """The resources that knarr's proxy reads. Kubernetes lets nodes read only some of them."""
 GRANT = (
@@ -39,8 +39,8 @@ REVIEWS = "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews"
 
 @dataclass(frozen=True)
 class Published:
-    """The ranges of pods and services, the address of the cluster's DNS, whether the cluster runs a proxy of its own on
-    each node, and whether an administrator approves the certificates with which kubelets answer."""
+    """The ranges of pods and services, the address of the cluster's DNS, whether the cluster runs its own proxy on each
+    node, and whether an administrator approves the serving certificates of kubelets."""
 
     pods: str
     services: str
@@ -50,7 +50,7 @@ class Published:
 
 
 def ask(api: ClusterApi) -> Published:
-    """Fetch the settings that the cluster shows to the holder of a token. Raises LabError."""
+    """Fetch the settings that the cluster publishes to holders of a token. Raises LabError."""
     config_maps: dict[str, Mapping[str, str]] = {}
     for name in (CLUSTER, KUBELET, PROXY):
         try:
@@ -58,36 +58,36 @@ def ask(api: ClusterApi) -> Published:
         except Refused as err:
             if name != PROXY:
                 raise LabError(
-                    f"the cluster does not tell machines with this token how to join ({err}): if neither 'ctl up' nor "
-                    "kubeadm made it, start the kubelet yourself, as docs/other-clusters.md says"
+                    f"this token cannot read the cluster's join configuration ({err}): if the cluster was created by "
+                    "neither 'ctl up' nor kubeadm, start the kubelet yourself, as described in docs/other-clusters.md"
                 ) from err
     return read(config_maps)
 
 
 def read(config_maps: Mapping[str, Mapping[str, str]]) -> Published:
-    """The same from the data of the ConfigMaps, by their names. Raises LabError."""
+    """Parse the settings from the data of the ConfigMaps, by their names. Raises LabError."""
     try:
         cluster, kubelet = (
             _document(config_maps[name][key]) for name, key in ((CLUSTER, "ClusterConfiguration"), (KUBELET, "kubelet"))
         )
         network = cluster.get("networking") or {}
         return Published(
-            pods=_first(network.get("podSubnet")),
-            services=_first(network.get("serviceSubnet")) or "10.96.0.0/12",
-            dns=next((str(each) for each in kubelet.get("clusterDNS") or () if ":" not in str(each)), ""),
+            pods=_first_ipv4_range(network.get("podSubnet")),
+            services=_first_ipv4_range(network.get("serviceSubnet")) or "10.96.0.0/12",
+            dns=next((str(address) for address in kubelet.get("clusterDNS") or () if ":" not in str(address)), ""),
             has_proxy=PROXY in config_maps,
             approves=bool(kubelet.get("serverTLSBootstrap")),
         )
     except (KeyError, ValueError, AttributeError, TypeError) as err:
-        raise LabError(f"the cluster's settings of kubeadm cannot be read: {err!r}") from err
+        raise LabError(f"the cluster's kubeadm settings cannot be read: {err!r}") from err
 
 
 def check_rights(api: ClusterApi) -> None:
     """Raise LabError if the node that uses ``api`` may not read what knarr's proxy needs."""
-    for each in READ:
-        resource, _, group = each.partition(".")
-        asked = {"resourceAttributes": {"verb": "watch", "group": group, "resource": resource}}
-        review = {"apiVersion": "authorization.k8s.io/v1", "kind": "SelfSubjectAccessReview", "spec": asked}
+    for name in READ:
+        resource, _, group = name.partition(".")
+        spec = {"resourceAttributes": {"verb": "watch", "group": group, "resource": resource}}
+        review = {"apiVersion": "authorization.k8s.io/v1", "kind": "SelfSubjectAccessReview", "spec": spec}
         if not api.call("POST", REVIEWS, review)["status"].get("allowed"):
             raise LabError(
                 f"the cluster has no kube-proxy, and knarr's proxy may not read its {resource}: run this on the "
@@ -95,10 +95,10 @@ def check_rights(api: ClusterApi) -> None:
             )
 
 
-def settings_of(machine: Settings, server: str, published: Published) -> Settings:
-    """The settings of a machine that joins the cluster at the URL ``server``."""
+def settings_of(local: Settings, server: str, published: Published) -> Settings:
+    """The settings of a host that joins the cluster at the URL ``server``."""
     return replace(
-        machine,
+        local,
         network=free_network(),
         joined=server,
         pods=published.pods,
@@ -109,15 +109,15 @@ def settings_of(machine: Settings, server: str, published: Published) -> Setting
 
 
 def serving_certificate(settings: Settings, key: "ec.EllipticCurvePrivateKey", published: Published) -> bytes:
-    """The certificate with which the kubelet answers, signed by itself, as kubeadm has it.
+    """The kubelet's serving certificate, self-signed as with kubeadm.
 
-    If an administrator approves the certificates of kubelets, it is old enough for the kubelet to renew it at once.
+    If an administrator approves the certificates of kubelets, it is backdated so that the kubelet renews it at once.
     """
     return _self_signed(settings, key, published.approves)
 
 
 def certify_address(layout: Layout, settings: Settings) -> None:
-    """Replace the kubelet's certificate if it lacks the machine's address. Raises OSError."""
+    """Replace the kubelet's certificate if it lacks the host's address. Raises OSError."""
     from cryptography import x509
 
     tls = layout.tls(SERVING)
@@ -128,7 +128,7 @@ def certify_address(layout: Layout, settings: Settings) -> None:
     key = nodecertificates.make_key()
     served = _self_signed(settings, key, approves)
     trusted = tls.ca.read_bytes() if tls.ca.exists() else b""
-    write_private(tls.ca, trusted + served)  # commands on this machine check the kubelet's certificate
+    write_private(tls.ca, trusted + served)  # commands on this host verify the kubelet's certificate
     write_private(tls.key, nodecertificates.to_pem(key))
     write_private(tls.cert, served)
 
@@ -152,11 +152,11 @@ def advice(published: Published) -> Iterator[str]:
 def _document(text: str) -> dict[str, Any]:
     [document] = yaml_documents(text)
     if not isinstance(document, dict):
-        raise ValueError(f"{text[:40]!r} is no configuration")
+        raise ValueError(f"{text[:40]!r} is not a configuration")
     return document
 
 
-def _first(ranges: str | None) -> str:
-    """The range for IPv4 of a list with commas. Raises ValueError if it is none."""
-    own = next((each.strip() for each in str(ranges or "").split(",") if each.strip() and ":" not in each), "")
+def _first_ipv4_range(ranges: str | None) -> str:
+    """The IPv4 range in a comma-separated list. Raises ValueError if it is invalid."""
+    own = next((cidr.strip() for cidr in str(ranges or "").split(",") if cidr.strip() and ":" not in cidr), "")
     return str(ip_network(own)) if own else ""

@@ -1,4 +1,4 @@
-"""The control planes of a cluster: each machine with one has a member of the store. Adds, moves and removes members."""
+"""Adds, moves and removes members of the store. Each control plane host has one member."""
 
 import asyncio
 from collections.abc import Callable, Iterable, Sequence
@@ -29,12 +29,12 @@ if TYPE_CHECKING:
     from protos.etcd.rpc_pb2 import Member
 
 LEADER_S = 300.0
-"""How long ``ctl up`` waits for machines with the store's other members."""
+"""How long ``ctl up`` waits for the hosts with the store's other members."""
 CATCH_UP_S = 300.0
 """How long a new member may take to copy the store."""
 RETRY_S = 1.0
 REMOVED = "was removed from its cluster"
-"""From the last line of a member that the others have removed."""
+"""Part of the last log line of a member that the others have removed."""
 DELETED = (
     "this control plane was deleted from its cluster. To bring it back with its volumes, run what 'ctl token create "
     "--control-plane' prints on another, with --again; 'ctl leave' removes its files"
@@ -43,7 +43,7 @@ IF_MOVED = ". If a control plane has a new address, run 'ctl up --control-plane-
 
 
 def connect(layout: Layout, settings: Settings) -> "Members | Planes":
-    """The store's members, as this machine knows them; with etcd as the store, the control planes."""
+    """The store's members, as this host knows them; with an external etcd, the control planes."""
     if settings.store:
         from ctl.local.etcd.planes import Planes
 
@@ -52,10 +52,10 @@ def connect(layout: Layout, settings: Settings) -> "Members | Planes":
 
 
 def own_members(layout: Layout, settings: Settings) -> Members:
-    """The members of a store of our own, at the addresses that they had at first and at those of now."""
-    at_first = [word.partition("=")[2] for word in settings.members.split(",")]
-    now = map(peer_of, servers.api_servers(layout, settings))
-    return Members([*dict.fromkeys([settings.store_peer, *now, *at_first])], layout.tls(PEER))
+    """The members of the built-in store, at their initial and their current addresses."""
+    initial = [word.partition("=")[2] for word in settings.members.split(",")]
+    current = map(peer_of, servers.api_servers(layout, settings))
+    return Members([*dict.fromkeys([settings.store_peer, *current, *initial])], layout.tls(PEER))
 
 
 def named(members: Iterable["Member"]) -> str:
@@ -64,7 +64,7 @@ def named(members: Iterable["Member"]) -> str:
 
 
 def is_own(member: "Member", settings: Settings) -> bool:
-    """Whether it is this machine's member. The address decides, since a replacement may have the same name. Pure."""
+    """Whether it is this host's member. The address decides, since a replacement may have the same name. Pure."""
     return any(f"https://{settings.at(host, 'store-peer')}" in member.peerURLs for host in settings.addresses)
 
 
@@ -74,20 +74,20 @@ def api_servers(members: Iterable["Member"]) -> list[str]:
 
 
 def known(layout: Layout, settings: Settings) -> Sequence["Member"]:
-    """All members. Raises LabError if none answers."""
+    """All members. Raises LabError if none responds."""
 
-    async def ask() -> Sequence["Member"]:
+    async def list_members() -> Sequence["Member"]:
         async with connect(layout, settings) as members:
             return await members.list()
 
     try:
-        return asyncio.run(ask())
+        return asyncio.run(list_members())
     except errors.EtcdError as err:
         raise LabError(str(err)) from err
 
 
-def opened(layout: Layout, settings: Settings, say: Callable[[str], None]) -> Settings:
-    """Let the store of a cluster with one control plane listen for further members, which restarts it once.
+def opened(layout: Layout, settings: Settings, report: Callable[[str], None]) -> Settings:
+    """Make the store of a cluster with one control plane listen for peers, which restarts it once.
 
     Returns the new settings. Raises LabError.
     """
@@ -96,13 +96,13 @@ def opened(layout: Layout, settings: Settings, say: Callable[[str], None]) -> Se
     changed = replace(settings, members="-")
     changed = replace(changed, members=f"{settings.node_name}={changed.store_peer}")
     if settings.store:
-        return _noted(layout, changed)
+        return _enable_peers_on_etcd(layout, changed)
     with exclusive(layout):
         check_ports([replace(store(layout, changed), listens=[changed.at(changed.node_ip, "store-peer")])])
         write_settings(layout, changed)
         try:
             ensure_pki(layout.pki, changed)
-            asyncio.run(_open(layout, changed, say))
+            asyncio.run(_open(layout, changed, report))
         except BaseException:
             write_settings(layout, settings)
             raise
@@ -110,7 +110,7 @@ def opened(layout: Layout, settings: Settings, say: Callable[[str], None]) -> Se
     return changed
 
 
-def _noted(layout: Layout, settings: Settings) -> Settings:
+def _enable_peers_on_etcd(layout: Layout, settings: Settings) -> Settings:
     """Let others join a control plane whose store is an etcd cluster. Raises LabError."""
     from ctl.local.etcd.flags import check_reach
     from ctl.local.etcd.planes import enter
@@ -123,14 +123,14 @@ def _noted(layout: Layout, settings: Settings) -> Settings:
     return settings
 
 
-async def _open(layout: Layout, settings: Settings, say: Callable[[str], None]) -> None:
-    await renew(layout, settings, [store(layout, settings)], say)
-    await settle_own(layout, settings, say)
+async def _open(layout: Layout, settings: Settings, report: Callable[[str], None]) -> None:
+    await renew(layout, settings, [store(layout, settings)], report)
+    await settle_own(layout, settings, report)
     await announce(layout, settings)
 
 
 async def announce(layout: Layout, settings: Settings) -> None:
-    """Tell the cluster's machines all API servers, and mark this machine's node as a control plane. Raises ApiError,
+    """Publish all API servers to the cluster's hosts, and label this host's node as a control plane. Raises ApiError,
     LabError."""
     await publish(layout, settings)
     if not settings.has_node:
@@ -140,16 +140,16 @@ async def announce(layout: Layout, settings: Settings) -> None:
 
 
 async def publish(layout: Layout, settings: Settings, without: str = "") -> bool:
-    """Write the list of API servers that all machines read, but not that of machine ``without``. Raises ApiError,
+    """Write the list of API servers that all hosts read, omitting that of host ``without``. Raises ApiError,
     LabError.
 
-    Returns False if there is no list, since the cluster has never been on several machines.
+    Returns False if there is no list, because the cluster has never had several hosts.
     """
     addresses = [settings.at(settings.node_ip, "apiserver")]
     if settings.members:
         async with connect(layout, settings) as members:
             try:
-                addresses = api_servers(each for each in await members.list() if each.name != without)
+                addresses = api_servers(member for member in await members.list() if member.name != without)
             except errors.EtcdError as err:
                 raise LabError(str(err)) from err
     async with _api(layout, settings) as client:
@@ -168,19 +168,19 @@ def _api(layout: Layout, settings: Settings) -> Client:
 async def remove(members: "Members | Planes", name: str, url: str = "") -> bool:
     """Remove the members called ``name`` or at ``url``, since a new one has no name yet. Returns whether there were
     any. Raises EtcdError."""
-    matches = [each for each in await members.list() if each.name == name or url in each.peerURLs]
+    matches = [member for member in await members.list() if member.name == name or url in member.peerURLs]
     for member in matches:
         await members.remove(member.ID)
     return bool(matches)
 
 
-async def settle_own(layout: Layout, settings: Settings, say: Callable[[str], None]) -> bool:
-    """Make this machine's member a voter as soon as it has caught up, and tell the others if its address has changed.
+async def settle_own(layout: Layout, settings: Settings, report: Callable[[str], None]) -> bool:
+    """Promote this host's member to a voter as soon as it has caught up, and update its address if it has changed.
 
-    Returns whether it is a voter only since now. Waits for the other members if there is no leader. Raises LabError.
+    Returns whether it was promoted. Waits for the other members if there is no leader. Raises LabError.
     """
     async with own_members(layout, settings) as members:
-        own = await _with_leader(members, settings, say)
+        own = await _wait_for_leader(members, settings, report)
         try:
             if [*own.peerURLs] != [settings.store_peer]:
                 await members.move(own.ID, settings.store_peer)
@@ -188,26 +188,26 @@ async def settle_own(layout: Layout, settings: Settings, say: Callable[[str], No
                 with waiting_for(f"a copy of the store, which the others send to {settings.store_peer}"):
                     await members.promote(own.ID, CATCH_UP_S)
         except errors.EtcdError as err:
-            raise LabError(f"this machine's member of the store cannot take part: {err}") from err
+            raise LabError(f"this host's store member cannot join the others: {err}") from err
     return own.isLearner
 
 
-async def _with_leader(members: Members, settings: Settings, say: Callable[[str], None]) -> "Member":
-    """This machine's member, as soon as the store has a leader. Raises LabError."""
-    end, has_reported = asyncio.get_running_loop().time() + LEADER_S, False
+async def _wait_for_leader(members: Members, settings: Settings, progress: Callable[[str], None]) -> "Member":
+    """This host's member, as soon as the store has a leader. Raises LabError."""
+    deadline, has_reported = asyncio.get_running_loop().time() + LEADER_S, False
     with waiting_for("a leader of the store"):
         while True:
             reports = await _reports(members)
-            own = next((each for each in reports if each.url == settings.store_peer), None)
+            own = next((report for report in reports if report.url == settings.store_peer), None)
             if own is not None and leader_of(reports) is not None:
                 return own.member
-            if leader_of(reports) is not None and not any(is_own(each.member, settings) for each in reports):
+            if leader_of(reports) is not None and not any(is_own(report.member, settings) for report in reports):
                 raise LabError(DELETED)
-            silent = " and ".join(each.member.name for each in reports if not each.url)
-            if asyncio.get_running_loop().time() >= end:
-                raise LabError(f"the store has no leader: there is no answer from {silent or 'its members'}")
-            if silent and not has_reported:
-                say(f"waiting for the store's other members: run 'ctl up' on {silent}, too{IF_MOVED}")
+            unreachable = " and ".join(report.member.name for report in reports if not report.url)
+            if asyncio.get_running_loop().time() >= deadline:
+                raise LabError(f"the store has no leader: there is no response from {unreachable or 'its members'}")
+            if unreachable and not has_reported:
+                progress(f"waiting for the store's other members: run 'ctl up' on {unreachable}, too{IF_MOVED}")
                 has_reported = True
             await members.introduce(reports)
             await asyncio.sleep(RETRY_S)

@@ -1,4 +1,4 @@
-"""The machines of a cluster on one page: their nodes, the members of the store, what is wrong, what to do. Pure."""
+"""Summarizes the hosts of a cluster: their nodes, their store members, and problems with their remedies. Pure."""
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
@@ -12,16 +12,16 @@ from raftstore.errors import DISK_FULL
 
 HEADER = ("MACHINE", "NODE", "STATUS", "SINCE", "PODS", "VERSION", "ROLE", "STORE", "LAG", "REASON")
 LAG_MAX = 5000
-"""How many log entries a member may lack before it is worth a word. The leader keeps as many."""
+"""How many log entries a member may lag before it is reported. The leader retains as many."""
 
 
 @dataclass(frozen=True)
 class Member:
-    """The store's member beside an API server, as the server tells it."""
+    """The store member next to an API server, as reported by that server."""
 
     id: int
     leader: int
-    """0: it knows none."""
+    """0 if it knows no leader."""
     term: int
     applied_index: int
     is_learner: bool = False
@@ -31,17 +31,17 @@ class Member:
     @property
     def disk_trouble(self) -> str:
         """Its message while it waits for space; else empty."""
-        return next((each for each in self.errors if each.startswith(DISK_FULL)), "")
+        return next((error for error in self.errors if error.startswith(DISK_FULL)), "")
 
     @property
     def is_apart(self) -> bool:
-        """Whether the server uses an etcd cluster, and no member beside it."""
+        """Whether the server uses an external etcd cluster instead of a local member."""
         return self.id == 0
 
 
 @dataclass(frozen=True)
 class Machine:
-    """One machine: its node, if it has one, and its member of the store. None: it has none, or does not answer."""
+    """One host: its node and its store member. Each is None if the host has none, or does not respond."""
 
     address: str
     node: Any = None
@@ -50,7 +50,7 @@ class Machine:
     member_name: str = ""
     """The name of its member, if that is known."""
     is_unread: bool = False
-    """Whether no API server listed the nodes. The machine may have one although ``node`` is None."""
+    """Whether no API server listed the nodes. The host may have one although ``node`` is None."""
 
     @property
     def name(self) -> str:
@@ -66,51 +66,52 @@ class Machine:
 def machines(
     nodes: Iterable[Any] | None, members: Mapping[str, Member | None], names: Mapping[str, str] | None = None
 ) -> list[Machine]:
-    """All machines. ``members`` has the host of each known API server, with None for one that does not answer.
+    """All hosts. ``members`` has the address of each known API server, with None for one that does not respond.
 
-    ``names``: what the members at these hosts are called. ``nodes`` is None if they could not be read.
+    ``names``: the names of the members at these addresses. ``nodes`` is None if they could not be read.
     """
-    everyone, left = list[Machine](), dict(members)
+    hosts, remaining = list[Machine](), dict(members)
     for node in sorted(nodes or (), key=lambda node: (machine_of(node), node.metadata.name)):
         address = machine_of(node)
-        is_first = all(each.address != address for each in everyone)  # a machine may play several nodes
+        is_first = all(host.address != address for host in hosts)  # a host may run several nodes
         role = is_first and (address in members or CONTROL_PLANE in node.metadata.labels)
-        everyone.append(Machine(address, node, role, left.pop(address, None)))
-    called = names or {}
-    return everyone + [
-        Machine(address, None, True, member, called.get(address, ""), nodes is None) for address, member in left.items()
+        hosts.append(Machine(address, node, role, remaining.pop(address, None)))
+    member_names = names or {}
+    return hosts + [
+        Machine(address, None, True, member, member_names.get(address, ""), nodes is None)
+        for address, member in remaining.items()
     ]
 
 
-def leader_of(everyone: Iterable[Machine]) -> Member | None:
-    """The leader of the store. One that was cut off may still take itself for it, in an older term."""
-    members = [each.member for each in everyone if each.member and not each.member.is_apart]
+def leader_of(hosts: Iterable[Machine]) -> Member | None:
+    """The leader of the store. A partitioned member may still consider itself the leader, in an older term."""
+    members = [host.member for host in hosts if host.member and not host.member.is_apart]
     leading = (member for member in members if member.leader == member.id)
     return max(leading, key=lambda member: member.term, default=None)
 
 
-def rows(everyone: Sequence[Machine], now: float) -> list[tuple[str, ...]]:
-    """The table, if there are several machines."""
-    if len({each.address for each in everyone}) < 2:
+def rows(hosts: Sequence[Machine], now: float) -> list[tuple[str, ...]]:
+    """The table, if there are several hosts."""
+    if len({host.address for host in hosts}) < 2:
         return []
-    leader = leader_of(everyone)
-    return [(*_node_cells(each, now), *_store_cells(each, leader), _reason(each)) for each in everyone]
+    leader = leader_of(hosts)
+    return [(*_node_cells(host, now), *_store_cells(host, leader), _reason(host)) for host in hosts]
 
 
-def _node_cells(each: Machine, now: float) -> tuple[str, ...]:
-    if each.node is None:
-        return each.address, each.member_name or "-", "-", "-", "-", "-"
-    ready = meta.find_condition(each.node.status.conditions, "Ready")
+def _node_cells(host: Machine, now: float) -> tuple[str, ...]:
+    if host.node is None:
+        return host.address, host.member_name or "-", "-", "-", "-", "-"
+    ready = meta.find_condition(host.node.status.conditions, "Ready")
     since = human_duration(max(0.0, now - ready.lastTransitionTime.seconds)) if ready is not None else "-"
-    state, release = "Ready" if each.is_ready else "NotReady", release_of(each.node) or "older"
-    return each.address, each.name, state, since, each.node.spec.podCIDR, release
+    state, release = "Ready" if host.is_ready else "NotReady", release_of(host.node) or "older"
+    return host.address, host.name, state, since, host.node.spec.podCIDR, release
 
 
-def _store_cells(each: Machine, leader: Member | None) -> tuple[str, str, str]:
-    if not each.is_control_plane:
+def _store_cells(host: Machine, leader: Member | None) -> tuple[str, str, str]:
+    if not host.is_control_plane:
         return "node", "-", "-"
-    if (member := each.member) is None:
-        return "control-plane", "no answer", "-"
+    if (member := host.member) is None:
+        return "control-plane", "no response", "-"
     if member.is_apart:
         return "control-plane", "etcd" if member.leader else "no leader", "-"
     if member.disk_trouble:
@@ -121,79 +122,79 @@ def _store_cells(each: Machine, leader: Member | None) -> tuple[str, str, str]:
     return "control-plane", state, str(max(leader.applied_index - member.applied_index, 0))
 
 
-def _reason(each: Machine) -> str:
-    ready = None if each.node is None else meta.find_condition(each.node.status.conditions, "Ready")
-    return "" if ready is None or each.is_ready else str(ready.message)
+def _reason(host: Machine) -> str:
+    ready = None if host.node is None else meta.find_condition(host.node.status.conditions, "Ready")
+    return "" if ready is None or host.is_ready else str(ready.message)
 
 
-def advice(everyone: Sequence[Machine]) -> Iterator[str]:
-    """The faults of the cluster and their remedies, a sentence each."""
-    planes = [each for each in everyone if each.is_control_plane]
-    is_apart = any(each.member and each.member.is_apart for each in planes)
-    yield from (_about_etcd if is_apart else _about_members)(planes)
-    if any(each.is_unread for each in everyone):
+def advice(hosts: Sequence[Machine]) -> Iterator[str]:
+    """The problems of the cluster and their remedies, one sentence each."""
+    planes = [host for host in hosts if host.is_control_plane]
+    is_external = any(plane.member and plane.member.is_apart for plane in planes)
+    yield from (_etcd_problems if is_external else _member_problems)(planes)
+    if any(host.is_unread for host in hosts):
         yield "no API server listed the nodes in time, so the table lacks them"
-    if len({release_of(each.node) for each in everyone if each.node is not None and is_ours(each.node)}) > 1:
+    if len({release_of(host.node) for host in hosts if host.node is not None and is_ours(host.node)}) > 1:
         yield (
-            "the machines run different versions of knarr: install the same on all, and run 'ctl upgrade' on one after "
-            "the other, control planes first"
+            "the hosts run different versions of knarr: install the same version on all, and run 'ctl upgrade' on one "
+            "at a time, control planes first"
         )
-    for each in everyone:
-        if not each.is_control_plane and each.node is not None and RETURNED in each.node.metadata.annotations:
+    for host in hosts:
+        if not host.is_control_plane and host.node is not None and RETURNED in host.node.metadata.annotations:
             yield (
-                f"node {each.name} was deleted, and has registered again with its old certificate. To accept that, run "
-                f"'ctl annotate node {each.name} {RETURNED}-'; else 'ctl certificate revoke node/{each.name}'"
+                f"node {host.name} was deleted, and has registered again with its old certificate. To accept that, run "
+                f"'ctl annotate node {host.name} {RETURNED}-'; otherwise 'ctl certificate revoke node/{host.name}'"
             )
-        if not each.is_control_plane and not each.is_ready:
+        if not host.is_control_plane and not host.is_ready:
             yield (
-                f"node {each.name} does not report that it is ready: 'ctl status' and 'ctl up' there help. If the "
-                f"machine is lost for good, run 'ctl delete node {each.name}'"
+                f"node {host.name} is not ready: run 'ctl status' and 'ctl up' there. If the "
+                f"host is permanently lost, run 'ctl delete node {host.name}'"
             )
 
 
-def _about_etcd(planes: Sequence[Machine]) -> Iterator[str]:
-    """Control planes whose store is an etcd cluster. None needs another."""
-    if any(each.member and not each.member.leader for each in planes):
+def _etcd_problems(planes: Sequence[Machine]) -> Iterator[str]:
+    """The problems of control planes that use an external etcd. They do not depend on each other."""
+    if any(plane.member and not plane.member.leader for plane in planes):
         yield "etcd has no leader, so the cluster refuses changes: more than half of etcd's members must run"
-    for each in planes:
-        if each.member is None:
-            yield _about_silent(each)
+    for plane in planes:
+        if plane.member is None:
+            yield _unreachable_advice(plane)
 
 
-def _about_silent(plane: Machine, afterwards: str = "") -> str:
-    """A control plane that does not answer here. It may be deleted only if its name is known."""
-    start = f"{plane.name} does not answer: start it ('ctl up' there)"
+def _unreachable_advice(plane: Machine, afterwards: str = "") -> str:
+    """The advice for an unreachable control plane. It can only be deleted if its name is known."""
+    start = f"{plane.name} does not respond: start it ('ctl up' there)"
     if plane.node is None and not plane.member_name:
         return start
-    return f"{start}. If the machine is lost for good, run 'ctl delete node {plane.name}'{afterwards}"
+    return f"{start}. If the host is permanently lost, run 'ctl delete node {plane.name}'{afterwards}"
 
 
-def _about_members(planes: Sequence[Machine]) -> Iterator[str]:
-    """Control planes with a member of the store each."""
-    silent = [each for each in planes if each.member is None]
+def _member_problems(planes: Sequence[Machine]) -> Iterator[str]:
+    """The problems of control planes that each have a store member."""
+    unreachable = [plane for plane in planes if plane.member is None]
     leader = leader_of(planes)
     if planes and leader is None:
-        names = " and ".join(each.name for each in silent) or "the control planes"
+        names = " and ".join(plane.name for plane in unreachable) or "the control planes"
         yield (
             f"the store has no leader, so the cluster refuses changes: more than half of its {len(planes)} members "
             f"must run and reach each other. Start {names} ('ctl up' there), or check the network"
         )
-        if len(silent) * 2 >= len(planes) > len(silent):
-            survivor = next(each.name for each in planes if each.member)
-            yield f"if {names} are lost for good and switched off, 'ctl recover' on {survivor} goes on without them"
-    for each in planes:
-        if each.member and each.member.disk_trouble:
-            yield f"on {each.name}, {each.member.disk_trouble}: free some there"
-    for each in silent if leader else ():
-        yield _about_silent(each, ", and let another join as a control plane")
-    for each in planes if leader else ():
-        if each.member and each.member.disk_trouble:
+        if len(unreachable) * 2 >= len(planes) > len(unreachable):
+            survivor = next(plane.name for plane in planes if plane.member)
+            yield f"if {names} are permanently lost and powered off, 'ctl recover' on {survivor} continues without them"
+    for plane in planes:
+        if plane.member and plane.member.disk_trouble:
+            yield f"on {plane.name}, {plane.member.disk_trouble}: free up space there"
+    for plane in unreachable if leader else ():
+        yield _unreachable_advice(plane, ", and join another host as a control plane")
+    for plane in planes if leader else ():
+        if plane.member and plane.member.disk_trouble:
             continue
-        if each.member and leader and each.member.leader != leader.id:
-            yield f"{each.name} is cut off from the other control planes: check the network between them"
-        elif each.member and leader and leader.applied_index - each.member.applied_index > LAG_MAX:
-            yield f"{each.name} is behind with its copy of the store: check the speed of its disk and network"
-        elif each.member and each.member_name and each.node is None and not each.is_unread:
-            yield f"{each.name} has a copy of the store, but no node at {each.address}: 'ctl up' there registers it"
-    if len(planes) == 2 and not silent:
-        yield "the cluster needs both of its control planes: let a third one join ('ctl token create --control-plane')"
+        if plane.member and leader and plane.member.leader != leader.id:
+            yield f"{plane.name} is cut off from the other control planes: check the network between them"
+        elif plane.member and leader and leader.applied_index - plane.member.applied_index > LAG_MAX:
+            yield f"the store member on {plane.name} is lagging: check the speed of its disk and network"
+        elif plane.member and plane.member_name and plane.node is None and not plane.is_unread:
+            yield f"{plane.name} has a copy of the store, but no node at {plane.address}: 'ctl up' there registers it"
+    if len(planes) == 2 and not unreachable:
+        yield "the cluster needs both of its control planes: join a third one ('ctl token create --control-plane')"

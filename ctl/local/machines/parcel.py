@@ -1,8 +1,7 @@
-"""The parcel that a new control plane needs besides a token: the cluster's private keys and the store's members,
-encrypted. Pure.
+"""The encrypted join bundle for a new control plane: the cluster's private keys and the store's members. Pure.
 
-They wait in a Secret until a machine joins. Only the printed command has the key, so the store's data alone is not
-enough to read them. Source: kubeadm's reference, ``--upload-certs`` and ``--certificate-key``.
+The bundle is stored in a Secret until a host joins. Only the printed command has the key, so the store's data alone is
+not enough to read it. Source: kubeadm's reference, ``--upload-certs`` and ``--certificate-key``.
 """
 
 import json
@@ -40,31 +39,31 @@ class Parcel:
 
 
 def shared(settings: Settings) -> dict[str, Any]:
-    """The settings that a new control plane takes over."""
+    """The settings that a new control plane inherits."""
     return meant_for(PLANES, asdict(settings))
 
 
 def read_files(layout: Layout, names: Sequence[str] = (*CAS, *FOR_ETCD)) -> dict[str, bytes]:
     """The files that all control planes of the cluster have in common. Raises OSError."""
-    everything = [*(layout.pki / name for name in names), layout.signing_key, layout.encryption]
-    return {path.name: path.read_bytes() for path in everything if path.exists()}
+    paths = [*(layout.pki / name for name in names), layout.signing_key, layout.encryption]
+    return {path.name: path.read_bytes() for path in paths if path.exists()}
 
 
 def new_key() -> str:
-    """A key for a parcel, in hexadecimal."""
+    """A key for a bundle, in hexadecimal."""
     return os.urandom(KEY_BYTES).hex()
 
 
-def seal(parcel: Parcel, key: str) -> bytes:
-    """Encrypt a parcel."""
-    files = {name: b64encode(content).decode() for name, content in parcel.files.items()}
-    text = json.dumps({"files": files, "members": [*parcel.members], "settings": dict(parcel.settings)})
+def seal(bundle: Parcel, key: str) -> bytes:
+    """Encrypt a bundle."""
+    files = {name: b64encode(content).decode() for name, content in bundle.files.items()}
+    text = json.dumps({"files": files, "members": [*bundle.members], "settings": dict(bundle.settings)})
     nonce = os.urandom(NONCE_BYTES)
     return nonce + AESGCM(bytes.fromhex(key)).encrypt(nonce, text.encode(), None)
 
 
 def unseal(sealed: bytes, key: str) -> Parcel:
-    """Decrypt a parcel. Raises ValueError if ``key`` is not its key."""
+    """Decrypt a bundle. Raises ValueError if ``key`` is not its key."""
     try:
         text = AESGCM(bytes.fromhex(key)).decrypt(sealed[:NONCE_BYTES], sealed[NONCE_BYTES:], None)
     except InvalidTag:
@@ -75,13 +74,13 @@ def unseal(sealed: bytes, key: str) -> Parcel:
 
 
 def path_of(token: jointokens.Token) -> str:
-    """The path in the HTTP API of the parcel for ``token``."""
+    """The path in the HTTP API of the bundle for ``token``."""
     return f"/api/v1/namespaces/{jointokens.NAMESPACE}/secrets/{NAME}{token.id}"
 
 
 def objects(sealed: bytes, token: jointokens.Token, owner: core.Secret) -> Iterator[Any]:
-    """The Secret with a parcel, which only the holder of ``token`` may read, and which ends with it. ``owner`` is the
-    token's Secret as stored."""
+    """The Secret with a bundle, which only the holder of ``token`` may read, and which is deleted with the token.
+    ``owner`` is the token's Secret as stored."""
     reference = {"apiVersion": "v1", "kind": "Secret", "name": owner.metadata.name, "uid": owner.metadata.uid}
     metadata = {"name": NAME + token.id, "namespace": jointokens.NAMESPACE, "ownerReferences": [reference]}
     yield core.Secret(metadata=metadata, type="Opaque", data={DATA: sealed})

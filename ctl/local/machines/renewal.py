@@ -43,19 +43,19 @@ def renew_worker(layout: Layout, settings: Settings, patience_s: float = 0.0) ->
     node = nodes(settings)[0]
     tls = layout.tls(node.kubelet)
     is_running = processes.find(kubelet(layout, settings, node), layout) is not None
-    began, reported = time.monotonic(), ""
+    started, reported = time.monotonic(), ""
     _update_ca(tls, api_servers(layout, settings))
-    while is_running and not _is_valid(_read(tls)) and time.monotonic() < began + KUBELET_S:
+    while is_running and not _is_valid(_read(tls)) and time.monotonic() < started + KUBELET_S:
         time.sleep(0.2)
     for pair in (tls, layout.tls(SERVING)):
-        _complete(pair)
+        _finish_rotation(pair)
     with waiting_for("a control plane to renew this node's certificate"):
         while not _is_valid(_read(tls)):
             try:
                 return _request(layout, node, api_servers(layout, settings))
             except LabError as err:
                 is_final = isinstance(err, discovery.Refused) and err.code in (401, 403)
-                if is_final or time.monotonic() > began + patience_s:
+                if is_final or time.monotonic() > started + patience_s:
                     remedy = f"; to join again, {REJOIN}" if is_final and "--again" not in str(err) else ""
                     raise LabError(f"the certificate of this node is out of date: {err}{remedy}") from err
                 if str(err) != reported:
@@ -77,7 +77,7 @@ def _is_valid(certificate: x509.Certificate, for_s: float = 0.0) -> bool:
     return begin <= time.time() < end - for_s
 
 
-def _complete(tls: TLS) -> None:
+def _finish_rotation(tls: TLS) -> None:
     """Finish a rotation that was interrupted between its two files. The kubelet stores the certificate with the key."""
     with suppress(ValueError):  # the key file has no certificate
         newest = x509.load_pem_x509_certificate(tls.key.read_bytes())
@@ -96,13 +96,13 @@ def _request(layout: Layout, node: Node, servers: list[str]) -> None:
     """Get both certificates for the same keys, so that a single file of each pair changes. Raises LabError."""
     tls, serving = layout.tls(node.kubelet), layout.tls(SERVING)
     token = renewaltokens.create(_read(tls), _read_key(tls), time.time())
-    trusting = default_context(cafile=str(tls.ca))
+    context = default_context(cafile=str(tls.ca))
     # The client certificate comes last: with it the kubelet sends heartbeats, and the token is refused.
     hosts = (node.name, node.ip, "localhost", "127.0.0.1")
     requests = ((serving, nodecertificates.SERVING, hosts), (tls, nodecertificates.CLIENT, ()))
-    failures, silent = [], set[str]()
-    for host, port in (address for address in _http_addresses(servers) if address[0] not in silent):
-        api = discovery.ClusterApi(host, port, trusting, token)
+    failures, unreachable = [], set[str]()
+    for host, port in (address for address in _http_addresses(servers) if address[0] not in unreachable):
+        api = discovery.ClusterApi(host, port, context, token)
         try:
             for pair, signer, names in requests:
                 write_private(pair.cert, discovery.certificate(api, signer, _read_key(pair), node.name, names))
@@ -112,12 +112,12 @@ def _request(layout: Layout, node: Node, servers: list[str]) -> None:
         except LabError as err:
             failures.append(err)
             if isinstance(err.__cause__, TimeoutError):
-                silent.add(host)
+                unreachable.add(host)
     raise failures[0]
 
 
 def _http_addresses(servers: list[str]) -> Iterator[tuple[str, int]]:
-    """Where the HTTP API beside each gRPC address can be, the usual port first: see ``settings.beside``. Pure."""
+    """Where the HTTP API next to each gRPC address can be, the default port first: see ``settings.beside``. Pure."""
     for step in (0, 1, -2, -1):
         for host, port in map(discovery.split_address, servers):
             yield host, port - PORTS["apiserver"] + PORTS["rest"] + step

@@ -1,4 +1,4 @@
-"""Checks whether further nodes of this machine have room beside those of other machines."""
+"""Checks that the pod ranges of additional nodes on this host do not overlap those of other hosts."""
 
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
@@ -14,7 +14,7 @@ ANSWER_S = 3.0
 
 
 def check_ranges(layout: Layout, settings: Settings) -> None:
-    """Raise LabError if a node that is to be new here would have pod addresses of another machine's node.
+    """Raise LabError if a new node on this host would get the pod addresses of another host's node.
 
     While the cluster is down, the API server refuses such a node later.
     """
@@ -22,11 +22,11 @@ def check_ranges(layout: Layout, settings: Settings) -> None:
         return
     import asyncio
 
-    if problem := overlap(nodes(settings), asyncio.run(_known(layout, settings))):
+    if problem := overlap(nodes(settings), asyncio.run(_list_nodes(layout, settings))):
         raise LabError(problem)
 
 
-async def _known(layout: Layout, settings: Settings) -> Sequence[Any]:
+async def _list_nodes(layout: Layout, settings: Settings) -> Sequence[Any]:
     from control.client import Client, errors
     from protos.k8s import core_v1_pb2 as core
 
@@ -36,16 +36,16 @@ async def _known(layout: Layout, settings: Settings) -> Sequence[Any]:
     return []
 
 
-def overlap(here: Sequence[Node], known: Iterable[Any]) -> str:
-    """Which node of ``known`` has pod addresses that one of ``here`` wants; empty if there is none. Pure."""
-    names = {node.name for node in here}
+def overlap(local: Sequence[Node], known: Iterable[Any]) -> str:
+    """Describe which node of ``known`` has pod addresses that one of ``local`` needs; empty if none does. Pure."""
+    names = {node.name for node in local}
     for other in known:
         if other.metadata.name in names or not other.spec.podCIDR:
             continue
-        for node in here:
+        for node in local:
             if node.pod_cidr and ip_network(node.pod_cidr).overlaps(ip_network(other.spec.podCIDR)):
                 return (
                     f"node {node.name} would have the pod addresses {node.pod_cidr}, which node "
-                    f"{other.metadata.name} has already: --nodes is for clusters that no other machine has joined yet"
+                    f"{other.metadata.name} already has: --nodes is for clusters that no other host has joined yet"
                 )
     return ""

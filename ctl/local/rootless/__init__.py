@@ -1,1 +1,1 @@
-"""A cluster without root: the namespaces in which its user is root, and their way to the outside."""
+"""Rootless clusters: the namespaces in which the user is root, their ID mappings and their cgroup."""

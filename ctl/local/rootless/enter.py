@@ -1,4 +1,4 @@
-"""``ctl enter``: a command or a shell in the namespaces of a cluster without root."""
+"""``ctl enter``: runs a command or a shell in the namespaces of a rootless cluster."""
 
 import os
 import signal
@@ -15,10 +15,10 @@ from ctl.parsing import cli
 @cli.argument("words", nargs=-1, metavar="[-- COMMAND [ARG...]]")
 @as_root("ctl enter", begins=True)
 def enter(context: Context, words: Sequence[str]) -> int:
-    """Run a command, or a shell, where a cluster without root runs: 'ctl enter curl 10.244.0.2:8080'.
+    """Run a command, or a shell, in the namespaces of a rootless cluster: 'ctl enter curl 10.244.0.2:8080'.
 
-    There you are root: you reach the addresses of pods and services, and own the files of all containers. Exit code:
-    the command's. For root, this only runs the command.
+    There you are root: you can reach the addresses of pods and services, and own the files of all containers. Exits
+    with the command's exit code. For root, this only runs the command.
     """
     command = [*words[1:]] if [*words[:1]] == ["--"] else [*words]
     command = command or [os.environ.get("SHELL") or "sh"]

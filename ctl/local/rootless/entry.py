@@ -1,7 +1,33 @@
-"""The one way into the namespaces of a cluster without root. Code that runs behind it is root, and does not ask.
+"""Enters the namespaces of a rootless cluster, and manages their lifetime.
 
-A holder process keeps the namespaces. The first command starts it, and the last one ends it once the cluster is down.
-There is no namespace for processes, so a pid means the same inside and outside.
+Theory of operation
+-------------------
+
+A rootless cluster runs in user, network, mount, UTS, IPC and cgroup namespaces in which its user is root. ``inside`` is
+the only way into them, so the code behind it can assume root without checking. There is no PID namespace, so a PID
+means the same inside and outside.
+
+A namespace keeper (holder.py) keeps the namespaces alive between commands, and X/rootless.json (``Record``) identifies
+it. The first command starts the keeper, and the last command kills it once the cluster is down:
+
+| when | state | action |
+| --- | --- | --- |
+| entry | not needed, and no other command is inside | kill everything in the old namespaces, then as below |
+| entry | the keeper is alive | join its namespaces |
+| entry | the keeper is dead, a component is alive | start a keeper in that component's namespaces, and join them |
+| entry | neither is alive | kill orphaned pods, start a keeper in new namespaces, join them and set them up |
+| exit | not needed, and no other command is inside | kill the keeper and everything else in its namespaces |
+
+By default the namespaces are needed while the cluster has settings and a directory of sockets. Each entry also makes
+sure that the port forwarder (``ctl.outside``) is running.
+
+Two file locks make this safe for concurrent commands. The kernel releases both if a command is killed.
+
+- An exclusive lock on the state directory is held during entry and exit, but not while the command runs. So only one
+  command at a time starts or kills the keeper, or writes the record.
+- Every command holds a shared lock on the record while it is inside. A command that can convert this lock to an
+  exclusive one is the only one inside, and the directory lock keeps others from entering. So namespaces are never
+  destroyed under a running command.
 """
 
 import asyncio
@@ -51,7 +77,7 @@ NAMESPACES = (
 
 @dataclass(frozen=True)
 class Record:
-    """The content of X/rootless.json. It outlasts the holder, and marks the cluster as one without root."""
+    """The content of X/rootless.json. It outlives the namespace keeper, and marks the cluster as rootless."""
 
     pid: int = 0
     started_ticks: int = 0
@@ -62,19 +88,19 @@ class Record:
 
     @property
     def holder(self) -> Process:
-        """The process that keeps the namespaces. After a reboot, another program may have its pid and start time."""
-        is_ours = any(word.endswith(f"/{HOLDER.name}") for word in processes.command_line(self.pid))
-        return Process(self.pid if is_ours else 0, self.started_ticks)
+        """The namespace keeper. After a reboot, another program may have its pid and start time."""
+        is_keeper = any(word.endswith(f"/{HOLDER.name}") for word in processes.command_line(self.pid))
+        return Process(self.pid if is_keeper else 0, self.started_ticks)
 
     def has_sockets(self) -> bool:
         """Whether the directory of the sockets exists, as it does from the cluster's start to ``ctl down``."""
         return bool(self.run) and Path(self.run).exists()
 
 
-def as_root(what: str, begins: bool = False) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
+def as_root(command_name: str, begins: bool = False) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
     """A decorator that runs the command ``what`` :func:`inside` its cluster.
 
-    ``begins``: the command may create the cluster. Any other runs as it is if there is none.
+    ``begins``: the command may create the cluster. Other commands run outside if there is no cluster.
     """
 
     def decorate(command: Callable[..., Any]) -> Callable[..., Any]:
@@ -82,7 +108,7 @@ def as_root(what: str, begins: bool = False) -> Callable[[Callable[..., Any]], C
         def run(context: Any, *arguments: Any, **values: Any) -> Any:
             if not begins and not (context.layout.settings.exists() or context.layout.rootless.exists()):
                 return command(context, *arguments, **values)
-            with inside(context.layout, what):
+            with inside(context.layout, command_name):
                 return command(context, *arguments, **values)
 
         return run
@@ -91,11 +117,11 @@ def as_root(what: str, begins: bool = False) -> Callable[[Callable[..., Any]], C
 
 
 @contextmanager
-def inside(layout: Layout, what: str, is_used: Callable[[], bool] | None = None) -> Iterator[None]:
-    """Run the block as root: the machine's, or else that of the cluster's namespaces. Raises LabError.
+def inside(layout: Layout, command_name: str, is_used: Callable[[], bool] | None = None) -> Iterator[None]:
+    """Run the block as root: the host's, or otherwise that of the cluster's namespaces. Raises LabError.
 
-    The process must have one thread, and it stays in the namespaces afterwards. ``is_used`` says whether they must
-    outlast the block; by default they do while the cluster is up.
+    The process must be single-threaded, and it stays in the namespaces afterwards. ``is_used`` returns whether they
+    must outlive the block; by default they do while the cluster is up.
     """
     if os.geteuid() == 0:
         if not rootless_user() and layout.rootless.exists():
@@ -103,7 +129,7 @@ def inside(layout: Layout, what: str, is_used: Callable[[], bool] | None = None)
         yield
         return
     if layout.settings.exists() and layout.settings.stat().st_uid != os.geteuid():
-        raise NotRoot(what)
+        raise NotRoot(command_name)
     is_new = not layout.state_dir.exists()
     try:
         check_unused(layout)
@@ -113,11 +139,11 @@ def inside(layout: Layout, what: str, is_used: Callable[[], bool] | None = None)
         raise NotWritable(layout.state_dir, err) from err
     is_needed = is_used or (lambda: layout.settings.exists() and (layout.run.exists() or record.has_sockets()))
     with Held(file), Held(os.open(layout.state_dir, os.O_RDONLY | os.O_CLOEXEC)) as directory:
-        fcntl.flock(directory, fcntl.LOCK_EX)  # one command at a time starts or ends the holder
+        fcntl.flock(directory, fcntl.LOCK_EX)  # one command at a time starts or stops the keeper
         record = read_record(layout)
         try:
             if _is_alone(file) and not is_needed():  # a logout has removed the sockets of a cluster that ran
-                _end_namespaces(record.holder)
+                _destroy_namespaces(record.holder)
             fcntl.flock(file, fcntl.LOCK_SH)
             record = _enter(layout, record)
             os.ftruncate(file, os.pwrite(file, json.dumps(asdict(record)).encode(), 0))
@@ -126,8 +152,8 @@ def inside(layout: Layout, what: str, is_used: Callable[[], bool] | None = None)
         finally:
             fcntl.flock(directory, fcntl.LOCK_EX)
             if _is_alone(file) and not is_needed():
-                _end_namespaces(record.holder)
-                _tidy(layout, is_new or is_used is not None)
+                _destroy_namespaces(record.holder)
+                _clean_up(layout, is_new or is_used is not None)
 
 
 def _is_alone(file: int) -> bool:
@@ -140,12 +166,12 @@ def _is_alone(file: int) -> bool:
 
 
 def _enter(layout: Layout, before: Record) -> Record:
-    """Join the cluster's namespaces, and first make them if there are none. Raises LabError."""
+    """Join the cluster's namespaces, creating them first if there are none. Raises LabError."""
     record, is_fresh = before, False
     if not before.holder.alive():
         if is_fresh := not (member := _member(layout)):
-            _end_stranded_pods(layout)
-        record = _hold(layout, before, member)
+            _kill_orphaned_pods(layout)
+        record = _start_keeper(layout, before, member)
     try:
         layout.logs.mkdir(mode=0o755, exist_ok=True)
         outside.ensure(record.pid, layout.logs, layout.log("outside"))
@@ -166,25 +192,25 @@ def read_record(layout: Layout) -> Record:
 
 
 def _member(layout: Layout) -> int:
-    """The pid of a component that has outlived the holder, and so still has the namespaces; 0 if there is none."""
-    return next((each.pid for file in layout.run.glob("*.pid") if (each := processes.recorded(file))), 0)
+    """The pid of a component that has outlived the keeper, and so is still in the namespaces; 0 if there is none."""
+    return next((process.pid for file in layout.run.glob("*.pid") if (process := processes.recorded(file))), 0)
 
 
-def _end_stranded_pods(layout: Layout) -> None:
-    """Kill pods that have outlived the holder and all components. No packet reaches them in their old namespaces."""
-    homes = [*layout.run.glob("cri/pods/*"), *layout.state_dir.glob("nodes/*/run/cri/pods/*")]
-    names = {f"pod:{home.name[:11]}\n".encode() for home in homes}  # containers end with these supervisors
+def _kill_orphaned_pods(layout: Layout) -> None:
+    """Kill pods that have outlived the keeper and all components. No packet reaches them in their old namespaces."""
+    pod_dirs = [*layout.run.glob("cri/pods/*"), *layout.state_dir.glob("nodes/*/run/cri/pods/*")]
+    names = {f"pod:{pod_dir.name[:11]}\n".encode() for pod_dir in pod_dirs}  # containers exit with these supervisors
     for pid in processes.pids() if names else ():
         with suppress(OSError):
             if (process := processes.identify(pid)) and Path(f"/proc/{pid}/comm").read_bytes() in names:
                 asyncio.run(processes.stop(process, 0))
 
 
-def _hold(layout: Layout, before: Record, member: int) -> Record:
-    """Start a holder of new namespaces, or of those of the process ``member``. Raises LabError."""
+def _start_keeper(layout: Layout, before: Record, member: int) -> Record:
+    """Start a keeper for new namespaces, or for those of the process ``member``. Raises LabError."""
     ranges = before.ranges if member else ids.granted()
     if before.ranges and not ranges:
-        raise LabError(f"files in {layout.state_dir} belong to further ids, which you have lost: {ids.REMEDY}")
+        raise LabError(f"files in {layout.state_dir} belong to subordinate IDs that you no longer have: {ids.REMEDY}")
     scope = [] if member else limits.scope_command(boot.unit_name(layout))
     argv = [*scope, sys.executable, "-I", "-S", str(HOLDER), str(layout.state_dir), str(NAMESPACES), str(member)]
     quiet = subprocess.DEVNULL
@@ -202,42 +228,42 @@ def _hold(layout: Layout, before: Record, member: int) -> Record:
         child.kill()
         child.wait()
         raise _refusal(err) if isinstance(err, OSError) else err from None
-    holder = processes.identify(child.pid) or Process(0, 0)
+    keeper = processes.identify(child.pid) or Process(0, 0)
     has_cgroup = before.has_cgroup if member else bool(scope) and limits.can_join(child.pid)
-    return Record(holder.pid, holder.started_ticks, has_cgroup, ranges, str(layout.run.absolute()))
+    return Record(keeper.pid, keeper.started_ticks, has_cgroup, ranges, str(layout.run.absolute()))
 
 
 def _refusal(cause: OSError) -> LabError:
     return LabError(
-        f"this machine refuses the user namespace that a cluster without root needs ({cause.strerror}): "
-        "'ctl doctor' names the remedy"
+        f"this host does not allow the user namespace that a rootless cluster needs ({cause.strerror}): "
+        "'ctl doctor' shows how to fix this"
     )
 
 
 def _join(record: Record, is_fresh: bool) -> None:
-    """Join the holder's namespaces, and set them up if they are fresh. Raises LabError."""
+    """Join the keeper's namespaces, and set them up if they are new. Raises LabError."""
     user, home = os.geteuid(), Path.home()
     if record.has_cgroup:
         limits.join(record.pid, os.getpid())
     try:
-        here = Path.cwd()
-        with Held(compat.pidfd_open(record.pid)) as holder:
-            setns(holder, NAMESPACES)
+        cwd = Path.cwd()
+        with Held(compat.pidfd_open(record.pid)) as keeper:
+            setns(keeper, NAMESPACES)
         if is_fresh:
-            _furnish(record.has_cgroup)
+            _set_up_namespaces(record.has_cgroup)
     except OSError as err:
         raise _refusal(err) from err
     with suppress(PermissionError):
-        os.chdir(here)  # setns(2) goes to the root directory
+        os.chdir(cwd)  # setns(2) goes to the root directory
     os.environ.update({USER_VARIABLE: str(user), "HOME": str(home)})
     os.environ.pop("SUDO_UID", None)  # after 'sudo -u', it names a user who does not exist here
 
 
-def _furnish(has_cgroup: bool) -> None:
-    """Give new namespaces what a machine has after its boot. Raises OSError."""
+def _set_up_namespaces(has_cgroup: bool) -> None:
+    """Set up new namespaces like a freshly booted host. Raises OSError."""
     inert = linux.MS_NOSUID | linux.MS_NODEV | linux.MS_NOEXEC
     loopback_up()
-    mount_sysfs("/sys", inert)  # the machine's shows the machine's network cards
+    mount_sysfs("/sys", inert)  # the host's sysfs shows the host's network interfaces
     if has_cgroup:
         mount("cgroup2", str(limits.TOP), "cgroup2", inert)
     else:
@@ -245,11 +271,11 @@ def _furnish(has_cgroup: bool) -> None:
     mount("", "/", "", linux.MS_REC | linux.MS_SHARED)  # for volumes with mount propagation
 
 
-def _end_namespaces(holder: Process) -> None:
-    """Kill the holder and all other processes in its mount namespace, but this one. Containers end with their pods."""
-    if not holder.alive():
+def _destroy_namespaces(keeper: Process) -> None:
+    """Kill the keeper and all processes in its mount namespace except this one. Containers exit with their pods."""
+    if not keeper.alive():
         return
-    with Path(f"/proc/{holder.pid}/ns/mnt").open("rb") as held:  # while it is open, no other gets its number
+    with Path(f"/proc/{keeper.pid}/ns/mnt").open("rb") as held:  # while it is open, its inode is not reused
         while left := list(_members_of(os.fstat(held.fileno()))):  # the supervisor restarts others until it is killed
             for process in left:
                 asyncio.run(processes.stop(process, 10, signal.SIGKILL))
@@ -263,8 +289,8 @@ def _members_of(namespace: os.stat_result) -> Iterator[Process]:
                 yield process
 
 
-def _tidy(layout: Layout, owns_directory: bool) -> None:
-    """If no cluster came to be, remove what :func:`inside` has made."""
+def _clean_up(layout: Layout, owns_directory: bool) -> None:
+    """If no cluster was created, remove the files that :func:`inside` created."""
     if not layout.settings.exists():
         for file in (
             layout.rootless,
@@ -274,19 +300,22 @@ def _tidy(layout: Layout, owns_directory: bool) -> None:
         ):
             file.unlink(missing_ok=True)
         for directory in (layout.logs, *([layout.state_dir] if owns_directory else [])):
-            with suppress(OSError):  # it has files of the user's
+            with suppress(OSError):  # it contains the user's files
                 directory.rmdir()
 
 
 def tell_differences(layout: Layout) -> None:
-    """Print what is different in a cluster without root, and how to get it. Print nothing for any other."""
+    """Print the limitations of a rootless cluster, and how to lift them. Print nothing for other clusters."""
     if not layout.rootless.exists():
         return
     record = read_record(layout)
-    lines = ["This cluster runs without root, in a network of its own (docs/rootless.md)."]
-    lines.append(f"Load balancers answer on localhost. Ports below 1024 open {SHIFT} higher.")
+    lines = ["This cluster runs without root, in its own network (docs/rootless.md)."]
+    lines.append(
+        f"Load balancers are published on localhost. Privileged ports are shifted by {SHIFT}: "
+        f"port 80 is published as {SHIFT + 80}."
+    )
     if not record.ranges:
-        lines.append(f"All containers and files have one user id. For more, {ids.REMEDY}.")
+        lines.append(f"All containers and files share one user ID. For more, {ids.REMEDY}.")
     if not record.has_cgroup:
-        lines.append(f"Limits are best effort: memory is watched, CPU is not limited. For cgroups, {limits.REMEDY}.")
+        lines.append(f"Limits are best effort: memory is monitored, CPU is not limited. For cgroups, {limits.REMEDY}.")
     cli.echo("\n".join(f"note: {line}" for line in lines), err=True)

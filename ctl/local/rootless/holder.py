@@ -1,6 +1,7 @@
-"""The process that keeps a cluster's namespaces alive: ``python -I -S holder.py STATE_DIR FLAGS [PID]``.
+"""The namespace keeper, which keeps a cluster's namespaces alive: ``python -I -S holder.py STATE_DIR FLAGS [PID]``.
 
-It makes the namespaces in FLAGS, or joins those of PID. It answers with one line, the errno, and then only waits.
+It creates the namespaces in FLAGS, or joins those of PID. It prints one line, the errno, and then only waits. Running
+keepers are recognized by this file's name, also across upgrades.
 """
 
 import ctypes
@@ -10,7 +11,7 @@ import sys
 
 
 def main(flags: int, member: int = 0) -> None:
-    """Hold the namespaces until a signal ends this process."""
+    """Keep the namespaces alive until a signal terminates this process."""
     from knarr.linux import compat
 
     libc = ctypes.CDLL(None, use_errno=True)

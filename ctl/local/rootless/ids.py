@@ -1,6 +1,6 @@
-"""The user and group ids of a cluster without root. Source: user_namespaces(7), subuid(5), newuidmap(1).
+"""The user and group IDs of a rootless cluster. Source: user_namespaces(7), subuid(5), newuidmap(1).
 
-The user's own id becomes 0. The ranges that an administrator has granted in /etc/subuid and /etc/subgid follow from 1.
+The user's own ID becomes 0. The ranges that an administrator has granted in /etc/subuid and /etc/subgid follow from 1.
 """
 
 import os
@@ -14,8 +14,10 @@ from pathlib import Path
 from ctl.local.state.errors import LabError
 
 Ranges = list[tuple[int, int]]
-"""The first id on the machine and the number of ids, for each range."""
-REMEDY = "an administrator installs newuidmap (package uidmap or shadow-utils) and adds you to /etc/subuid and subgid"
+"""The first ID on the host and the number of IDs, for each range."""
+REMEDY = (
+    "ask an administrator to install newuidmap (package uidmap or shadow-utils) and add you to /etc/subuid and subgid"
+)
 
 
 def ranges_in(text: str, names: Collection[str]) -> Ranges:
@@ -39,8 +41,8 @@ def mapping(own: int, ranges: Ranges) -> list[int]:
 
 
 def granted() -> dict[str, Ranges]:
-    """The user's further ids, for "uid" and "gid". Empty unless both kinds and both programs for them are there,
-    and may gain their rights."""
+    """The user's subordinate IDs, for "uid" and "gid". Empty unless both kinds are granted, and newuidmap and
+    newgidmap are installed and may gain their privileges."""
     if "NoNewPrivs:\t1" in Path("/proc/self/status").read_text(errors="replace"):
         return {}
     names = {str(os.geteuid())}
@@ -62,9 +64,9 @@ def write_maps(pid: int, ranges: dict[str, Ranges]) -> None:
         if not ranges:
             Path(f"/proc/{pid}/{kind}_map").write_text(" ".join(numbers))
             continue
-        done = subprocess.run([f"new{kind}map", str(pid), *numbers], capture_output=True, text=True, check=False)
-        if done.returncode:
+        result = subprocess.run([f"new{kind}map", str(pid), *numbers], capture_output=True, text=True, check=False)
+        if result.returncode:
             raise LabError(
-                f"new{kind}map refuses your ids in /etc/sub{kind} ({done.stderr.strip()}): correct that file; in a "
-                f"container, give the program 'setcap cap_set{kind}=ep' in place of its setuid bit"
+                f"new{kind}map refuses your ids in /etc/sub{kind} ({result.stderr.strip()}): correct that file; in a "
+                f"container, give the program 'setcap cap_set{kind}=ep' instead of its setuid bit"
             )

@@ -1,4 +1,4 @@
-"""The cgroup of a cluster without root, which the user's systemd delegates. Source: systemd's CGROUP_DELEGATION.md.
+"""The cgroup of a rootless cluster, which the user's systemd delegates. Source: systemd's CGROUP_DELEGATION.md.
 
 Inside the cluster's namespaces this cgroup is /sys/fs/cgroup, as in a container. Without one, that is a tmpfs.
 """
@@ -15,11 +15,11 @@ from ctl.local.state.errors import LabError
 TOP = Path("/sys/fs/cgroup")
 NEEDED = "memory"
 """A cgroup without this controller is not used. The runtime could neither limit nor measure memory in it."""
-REMEDY = "the machine needs cgroup v2, and you a login with systemd's user service ('systemctl --user status')"
+REMEDY = "the host needs cgroup v2, and your login needs systemd's user service ('systemctl --user status')"
 
 
 def scope_command(unit: str) -> list[str]:
-    """The words that run a program in a delegated cgroup; empty if the user's systemd cannot provide one.
+    """The command prefix that runs a program in a delegated cgroup; empty if the user's systemd cannot provide one.
 
     ``unit``: the service that starts the cluster at boot. At shutdown it stops the cluster before the scope ends.
     """
@@ -28,8 +28,8 @@ def scope_command(unit: str) -> list[str]:
     scope = ["systemd-run", "--user", "--scope", "--quiet", "--collect", "--description=knarr cluster"]
     scope += ["--property=Delegate=yes", "--property=TasksMax=infinity", f"--property=Before={unit}"]
     probe = f'cat "{TOP}$(sed -n s/^0:://p /proc/self/cgroup)/cgroup.controllers"'
-    done = subprocess.run([*scope, "sh", "-c", probe], capture_output=True, text=True, check=False)
-    return scope if NEEDED in done.stdout.split() else []
+    result = subprocess.run([*scope, "sh", "-c", probe], capture_output=True, text=True, check=False)
+    return scope if NEEDED in result.stdout.split() else []
 
 
 def scope_of(pid: int) -> Path:
@@ -49,9 +49,9 @@ def join(member: int, pid: int) -> None:
         return
     manager = ["org.freedesktop.systemd1", "/org/freedesktop/systemd1", "org.freedesktop.systemd1.Manager"]
     call = ["AttachProcessesToUnit", "ssau", scope.name, f"/{TOP_LEAF}", "1", str(pid)]
-    done = subprocess.run(["busctl", "--user", "call", *manager, *call], capture_output=True, text=True, check=False)
-    if done.returncode:
-        raise LabError(f"systemd does not move this command to the cluster's {scope.name}: {done.stderr.strip()}")
+    result = subprocess.run(["busctl", "--user", "call", *manager, *call], capture_output=True, text=True, check=False)
+    if result.returncode:
+        raise LabError(f"systemd failed to move this command to the cluster's {scope.name}: {result.stderr.strip()}")
 
 
 def can_join(member: int) -> bool:

@@ -1,1 +1,1 @@
-"""The cluster's processes: start, health, supervision and what they leave behind."""
+"""The cluster's processes: startup, health checks, supervision and cleanup."""

@@ -1,9 +1,9 @@
-"""The systemd unit that starts a cluster when the machine boots, and stops it when the machine shuts down.
+"""The systemd unit that starts a cluster when the host boots, and stops it when the host shuts down.
 
 The main process of the unit is the supervisor. ``ctl.local.service`` does all other work, in the unit's start and stop
 commands. So systemd restarts the supervisor, and the supervisor restarts the components.
 
-A cluster without root has a unit of the user's systemd instead, which only runs these two commands.
+A rootless cluster has a unit of the user's systemd instead, which only runs these two commands.
 """
 
 import json
@@ -22,7 +22,7 @@ IS_USERS = bool(rootless_user())
 CONFIG = Path(os.environ.get("XDG_CONFIG_HOME") or os.path.expanduser("~/.config"))  # noqa: PTH111 - Path may raise
 UNITS = CONFIG / "systemd/user" if IS_USERS else Path("/etc/systemd/system")
 RUNNING = Path("/run/systemd/system")
-"""Exists while systemd is this machine's process 1 (sd_booted(3))."""
+"""Exists while systemd is this host's init process (sd_booted(3))."""
 
 KEPT = ("http_proxy", "https_proxy", "no_proxy", "all_proxy", "ssl_cert_file", "ssl_cert_dir")
 """Environment variables, in upper or lower case, that ``ctl up`` saves for the components at boot."""
@@ -77,10 +77,10 @@ def unit_name(layout: Layout) -> str:
     if layout.is_default:
         return "knarr.service"
     path = str(layout.state_dir.absolute()).strip("/")
-    return f"knarr-{''.join(map(_escaped, os.fsencode(path)))}.service"
+    return f"knarr-{''.join(map(_escape_byte, os.fsencode(path)))}.service"
 
 
-def _escaped(byte: int) -> str:
+def _escape_byte(byte: int) -> str:
     char = chr(byte)
     if char == "/":
         return "-"
@@ -96,10 +96,10 @@ def unit_text(layout: Layout, supervisor: Sequence[str], python_path: str = "") 
         variables.append(f"XDG_DATA_HOME={layout.state_dir.parent}")
     return (USERS_UNIT if IS_USERS else UNIT).format(
         description=state_dir.replace("%", "%%"),
-        mounts=_quoted(state_dir),
+        mounts=_quote(state_dir),
         # The value is the rest of the line, so it needs no quotes.
         settings=str(layout.settings.absolute()).replace("%", "%%"),
-        environment="".join(f"Environment={_quoted(each)}\n" for each in variables),
+        environment="".join(f"Environment={_quote(variable)}\n" for variable in variables),
         supervisor=command(supervisor),
         start=command([*service, "start", state_dir]),
         stop=command([*service, "stop", state_dir]),
@@ -108,10 +108,10 @@ def unit_text(layout: Layout, supervisor: Sequence[str], python_path: str = "") 
 
 def command(words: Sequence[str]) -> str:
     """A command line for a unit file. Pure."""
-    return " ".join(_quoted(word.replace("$", "$$")) for word in words)
+    return " ".join(_quote(word.replace("$", "$$")) for word in words)
 
 
-def _quoted(word: str) -> str:
+def _quote(word: str) -> str:
     """Quote a word for a unit file, so that blanks, quotes and specifiers have no special meaning."""
     word = word.replace("%", "%%").replace("\\", "\\\\").replace('"', '\\"')
     return f'"{word}"' if set(word) & set(" \t\"'\\;") else word
@@ -134,9 +134,9 @@ def is_usable(layout: Layout) -> bool:
 
 
 def install(layout: Layout, supervisor: Sequence[str]) -> None:
-    """Install and enable the unit. Raises LabError if this machine has no systemd."""
+    """Install and enable the unit. Raises LabError if this host has no systemd."""
     if not RUNNING.is_dir():
-        raise LabError("--boot needs systemd, which does not run here: let this machine's own init run 'ctl up'")
+        raise LabError("--boot needs systemd, which is not running here: configure this host's init to run 'ctl up'")
     name = unit_name(layout)
     text = unit_text(layout, supervisor, os.environ.get("PYTHONPATH", ""))
     file = UNITS / name
@@ -162,7 +162,7 @@ def remove(layout: Layout) -> bool:
 
 
 def start(layout: Layout) -> None:
-    """Tell systemd to start the supervisor, and do not wait for it. Raises LabError."""
+    """Have systemd start the supervisor, without waiting for it. Raises LabError."""
     systemctl("start", "--no-block", unit_name(layout))
 
 
@@ -176,21 +176,21 @@ def has(layout: Layout, pid: int) -> bool:
 
 
 def systemctl(*words: str) -> None:
-    """Run a command of the machine's or the user's systemd. Raises LabError."""
+    """Run a command of the system's or the user's systemd. Raises LabError."""
     words = ("--user", *words) if IS_USERS else words
     try:
-        done = subprocess.run(["systemctl", *words], capture_output=True, text=True, check=False)
+        result = subprocess.run(["systemctl", *words], capture_output=True, text=True, check=False)
     except FileNotFoundError as err:
-        raise LabError("systemctl is not there, by which systemd would be told of the cluster") from err
-    if done.returncode:
-        raise LabError(f"systemctl {' '.join(words)}: {done.stderr.strip() or f'exit code {done.returncode}'}")
+        raise LabError("systemctl was not found; it is needed to manage the cluster's systemd unit") from err
+    if result.returncode:
+        raise LabError(f"systemctl {' '.join(words)}: {result.stderr.strip() or f'exit code {result.returncode}'}")
 
 
 def write_environment(layout: Layout, variables: Mapping[str, str]) -> None:
     """Save the proxy settings for the components at boot. They may contain a password, so only root may read the
     file."""
-    kept = {name: value for name, value in variables.items() if name.lower() in KEPT}
-    replace_file(layout.environment, json.dumps(kept, indent=2) + "\n", 0o600)
+    saved = {name: value for name, value in variables.items() if name.lower() in KEPT}
+    replace_file(layout.environment, json.dumps(saved, indent=2) + "\n", 0o600)
 
 
 def read_environment(layout: Layout) -> dict[str, str]:

@@ -28,8 +28,11 @@ def files_in_use(layout: Layout, settings: Settings) -> list[Path]:
     else:
         names = ["ca", *(identity.name for identity in pki.identities(settings))]
         names += [] if settings.store else [STORE_CA, PEER, STORE_CLIENT]
-    of_engine = ("ca", "server", "client") if settings.docker_tcp else ()
-    return [*(layout.pki / f"{name}.crt" for name in names), *(layout.docker_pki / f"{name}.crt" for name in of_engine)]
+    engine_names = ("ca", "server", "client") if settings.docker_tcp else ()
+    return [
+        *(layout.pki / f"{name}.crt" for name in names),
+        *(layout.docker_pki / f"{name}.crt" for name in engine_names),
+    ]
 
 
 def describe_validity(certificate: x509.Certificate, now: float) -> str:

@@ -1,4 +1,4 @@
-"""Starts the components that should run but do not, waits until they are healthy, and stops them again if one fails."""
+"""Starts the components that are stopped, waits until they are healthy, and stops them again if one fails."""
 
 import asyncio
 import os
@@ -18,7 +18,7 @@ from ctl.local.state.settings import Settings, read_settings, write_settings
 from knarr.files import replace_file
 
 HEALTH_DEADLINE_S = 360.0
-"""For a component that hangs; one that ends is reported at once. Time in which it waits for the machine is added."""
+"""The timeout for a component that hangs; one that exits is reported at once. Waits for CPU or disk do not count."""
 STOP_GRACE_S = 5.0
 SOCKET_PATH_MAX = 107
 """Bytes of a unix socket's path: the size of ``sun_path`` without its terminating zero."""
@@ -26,24 +26,24 @@ SOCKET_PATH_MAX = 107
 Say = Callable[[str], None]
 Launch = Callable[[Component, Layout], processes.Running]
 Then = Callable[[Sequence[str]], Awaitable[None]]
-"""A further condition to wait for. It gets the names of the components that were started."""
+"""An additional condition to wait for. It gets the names of the components that were started."""
 
 
 def prepare(layout: Layout, settings: Settings) -> None:
     """Create the directories and files that the components use. Raises NotWritable, LabError."""
-    everyone = [node.files(layout) for node in nodes(settings)]
-    if len(os.fsencode(longest := everyone[-1].runtime_socket)) > SOCKET_PATH_MAX:
+    node_layouts = [node.files(layout) for node in nodes(settings)]
+    if len(os.fsencode(longest := node_layouts[-1].runtime_socket)) > SOCKET_PATH_MAX:
         raise LabError(f"the path {longest} is too long for a socket: choose a shorter --state-dir")
     try:
         layout.logs.mkdir(mode=0o755, parents=True, exist_ok=True)
-        for files in everyone:
+        for files in node_layouts:
             _prepare_node(files)
         write_settings(layout, settings)
         reserve(settings.bridge, layout.settings)
         write_registries(layout, settings)
         docker.prepare(layout, settings)
         if settings.audit:
-            from control.api import auditpolicy  # here: commands that only start the runtime load no API types
+            from control.api import auditpolicy  # imported late: commands that only start the runtime load no API types
 
             replace_file(audit_policy_file(layout, settings), settings.audit_policy or auditpolicy.DEFAULT, 0o600)
         layout.foreign_socket.unlink(missing_ok=True)
@@ -60,14 +60,14 @@ def _prepare_node(layout: Layout) -> None:
         directory.chmod(0o700)  # pods' volumes hold secrets, containers may hold setuid programs
 
 
-def missing(layout: Layout, wanted: Sequence[Component]) -> list[Component]:
-    """The components of ``wanted`` that do not run.
+def missing(layout: Layout, desired: Sequence[Component]) -> list[Component]:
+    """The components of ``desired`` that are not running.
 
-    Raises LabError if one runs with other flags than wanted. If only the version of knarr differs, the running
-    component will do.
+    Raises LabError if one is running with different flags. If only the version of knarr differs, the running component
+    is accepted.
     """
     absent, before = [], settled(layout)
-    for component in wanted:
+    for component in desired:
         process = processes.find(component, layout)
         if process is None:
             absent.append(component)
@@ -82,45 +82,49 @@ def missing(layout: Layout, wanted: Sequence[Component]) -> list[Component]:
 def settled(layout: Layout) -> dict[str, Sequence[str]]:
     """The command line, without the interpreter, by which this version runs each component with the stored settings."""
     try:
-        return {each.name: each.argv[1:] for each in components(layout, read_settings(layout))}
+        return {component.name: component.argv[1:] for component in components(layout, read_settings(layout))}
     except (LabError, OSError):  # no cluster was up, or its settings cannot be read
         return {}
 
 
 def changed_flags(component: Component, process: processes.Process) -> list[str]:
-    """The flags in which a running component differs from the wanted one. The interpreter, and the flag ``-P`` for its
+    """The flags in which a running component differs from the desired one. The interpreter, and the flag ``-P`` for its
     import path, may differ."""
     running = processes.command_line(process.pid)
     return [flag for flag in component.argv[1:] if flag not in (*running, "-P")] if running else []
 
 
 async def converge(
-    layout: Layout, wanted: Sequence[Component], say: Say, then: Then | None = None, launch: Launch = supervision.launch
+    layout: Layout,
+    desired: Sequence[Component],
+    report: Say,
+    then: Then | None = None,
+    launch: Launch = supervision.launch,
 ) -> list[str]:
-    """Start the components of ``wanted`` that do not run, each after those that it needs. Wait until all are healthy,
-    and for ``then``.
+    """Start the components of ``desired`` that are not running, each after its dependencies. Wait until all are
+    healthy, and for ``then``.
 
     Returns the names of the started ones. If one fails, or ``then`` does, stop all that this call started. Raises
     AddressTaken or NetworkTaken before it starts anything, later ComponentFailed (in a group) and what ``then`` raises.
     """
-    absent = missing(layout, wanted)
+    absent = missing(layout, desired)
     check_room(absent)
-    ready = {component.name: asyncio.Event() for component in wanted}
+    ready = {component.name: asyncio.Event() for component in desired}
     started: list[processes.Running] = []
     try:
         async with asyncio.TaskGroup() as tasks:
-            for component in wanted:
+            for component in desired:
                 starts = launch if component in absent else None
-                tasks.create_task(_bring_up(component, starts, layout, ready, started, say))
-        names = [each.component.name for each in started]
+                tasks.create_task(_bring_up(component, starts, layout, ready, started, report))
+        names = [running.component.name for running in started]
         if then is not None:
             await then(names)
     except BaseException:
-        await _undo(layout, started)
+        await _stop_started(layout, started)
         raise
     finally:
-        for each in started:
-            each.release()
+        for running in started:
+            running.release()
     return names
 
 
@@ -130,7 +134,7 @@ async def _bring_up(
     layout: Layout,
     ready: dict[str, asyncio.Event],
     started: list[processes.Running],
-    say: Say,
+    report: Say,
 ) -> None:
     for name in component.needs:
         if name in ready:
@@ -138,27 +142,26 @@ async def _bring_up(
     log = layout.log(component.name)
     since = processes.log_size(log)
     if launch is not None:
-        started.append(mine := launch(component, layout))
-        await _healthy_or_ended(mine, layout, log, since)
-        say(f"{component.name} is up (pid {mine.process.pid})")
+        started.append(running := launch(component, layout))
+        await _wait_healthy_or_exited(running, layout, log, since)
+        report(f"{component.name} is up (pid {running.process.pid})")
     else:
         await _healthy(component, layout, log, since)
     ready[component.name].set()
 
 
-async def _healthy_or_ended(mine: processes.Running, layout: Layout, log: Path, since: int) -> None:
-    """Wait until the component is healthy. Raises ComponentFailed as soon as its process ends, or after the
-    deadline."""
-    healthy = asyncio.create_task(_healthy(mine.component, layout, log, since))
-    ended = asyncio.create_task(mine.ended())
+async def _wait_healthy_or_exited(running: processes.Running, layout: Layout, log: Path, since: int) -> None:
+    """Wait until the component is healthy. Raises ComponentFailed as soon as its process exits, or on timeout."""
+    healthy = asyncio.create_task(_healthy(running.component, layout, log, since))
+    exited = asyncio.create_task(running.ended())
     try:
-        await asyncio.wait((healthy, ended), return_when=asyncio.FIRST_COMPLETED)
+        await asyncio.wait((healthy, exited), return_when=asyncio.FIRST_COMPLETED)
         if healthy.done():
             return healthy.result()
-        raise ComponentFailed(mine.component.name, ended.result(), log, processes.log_tail(log, since))
+        raise ComponentFailed(running.component.name, exited.result(), log, processes.log_tail(log, since))
     finally:
         healthy.cancel()
-        ended.cancel()
+        exited.cancel()
 
 
 async def _healthy(component: Component, layout: Layout, log: Path, since: int) -> None:
@@ -167,12 +170,12 @@ async def _healthy(component: Component, layout: Layout, log: Path, since: int) 
         with waiting_for(f"{component.name} to become healthy", log):
             await patiently(healthy, lambda: processes.find(component, layout), HEALTH_DEADLINE_S)
     except TimeoutError:
-        what = f"was not healthy after {HEALTH_DEADLINE_S:.0f} s"
-        raise ComponentFailed(component.name, what, log, processes.log_tail(log, since)) from None
+        reason = f"was not healthy after {HEALTH_DEADLINE_S:.0f} s"
+        raise ComponentFailed(component.name, reason, log, processes.log_tail(log, since)) from None
 
 
-async def _undo(layout: Layout, started: Sequence[processes.Running]) -> None:
+async def _stop_started(layout: Layout, started: Sequence[processes.Running]) -> None:
     """Stop the processes in the reverse order of their start."""
-    for each in reversed(started):
-        await processes.stop(each.process, STOP_GRACE_S)
-        layout.pid_file(each.component.name).unlink(missing_ok=True)
+    for running in reversed(started):
+        await processes.stop(running.process, STOP_GRACE_S)
+        layout.pid_file(running.component.name).unlink(missing_ok=True)

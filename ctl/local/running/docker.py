@@ -1,4 +1,4 @@
-"""The ways by which Docker's clients find the engine without ``ctl env``: Docker's own path, systemd, and TCP."""
+"""Lets Docker clients find the engine without ``ctl env``: at Docker's default socket, through systemd, or over TCP."""
 
 import asyncio
 import grp
@@ -19,7 +19,7 @@ from knarr import programs
 from knarr.files import replace_file
 
 USUAL = Path("/run/docker.sock")
-"""Where Docker's clients look by default, as /var/run/docker.sock."""
+"""The default socket of Docker clients, also known as /var/run/docker.sock."""
 UNIT, SYSTEMD_FD, IDLE_S = "knarr-docker", 3, 60.0
 SOCKET_UNIT = """\
 [Unit]
@@ -47,8 +47,8 @@ TasksMax=infinity
 
 
 def prepare(layout: Layout, settings: Settings) -> None:
-    """Link Docker's path to the default cluster's engine if this machine has no Docker, and issue the certificates for
-    TCP if that is asked for. Raises OSError."""
+    """Link Docker's socket path to the default cluster's engine if this host has no Docker, and issue the certificates
+    for TCP if it is enabled. Raises OSError."""
     if layout.is_default and not rootless_user() and not shutil.which("dockerd"):
         with suppress(FileExistsError):
             USUAL.symlink_to(layout.engine_socket)
@@ -59,7 +59,7 @@ def prepare(layout: Layout, settings: Settings) -> None:
 
 
 def unlink(layout: Layout) -> None:
-    """Remove the link that :func:`prepare` has made."""
+    """Remove the link that :func:`prepare` created."""
     with suppress(OSError):  # there is none, or it is Docker's socket
         if USUAL.readlink() == layout.engine_socket:
             USUAL.unlink()
@@ -68,16 +68,16 @@ def unlink(layout: Layout) -> None:
 @cli.command("socket")
 @cli.option("--remove", "is_removed", is_flag=True, help="Remove the units again.")
 def service(context: Any, is_removed: bool) -> None:
-    """Let systemd listen on Docker's socket, so that the first docker command starts the node runtime.
+    """Have systemd listen on Docker's socket, so that the first docker command starts the node runtime.
 
-    The socket is /var/run/docker.sock, and without root $XDG_RUNTIME_DIR/docker.sock. Whoever may open it has the
-    rights of its owner.
+    The socket is /var/run/docker.sock, and without root $XDG_RUNTIME_DIR/docker.sock. Anyone who can open it has the
+    privileges of its owner.
     """
     if is_removed:
         cli.echo(f"removed {UNIT}.socket" if remove(context.layout) else f"{UNIT}.socket is not installed")
         return
     if not boot.RUNNING.is_dir():
-        raise LabError("the socket's service needs systemd, which does not run here: 'ctl up' makes the socket, too")
+        raise LabError("socket activation needs systemd, which is not running here: 'ctl up' also creates the socket")
     if not boot.IS_USERS:
         unlink(context.layout)
         if USUAL.exists() and not (boot.UNITS / f"{UNIT}.socket").exists():
@@ -92,7 +92,7 @@ def service(context: Any, is_removed: bool) -> None:
 
 def units(layout: Layout) -> dict[str, str]:
     """The texts of the socket unit and of its service, by suffix."""
-    has_group = not boot.IS_USERS and any(each.gr_name == "docker" for each in grp.getgrall())
+    has_group = not boot.IS_USERS and any(group.gr_name == "docker" for group in grp.getgrall())
     return {
         "socket": SOCKET_UNIT.format(group="SocketGroup=docker\n" if has_group else ""),
         "service": SERVICE_UNIT.format(start=boot.command(_action("docker", layout))),
@@ -106,8 +106,8 @@ def remove(layout: Layout) -> bool:
         return False
     boot.systemctl("disable", "--quiet", "--now", f"{UNIT}.socket")
     boot.systemctl("stop", file.name)
-    for each in (file, file.with_suffix(".socket")):
-        each.unlink(missing_ok=True)
+    for unit_file in (file, file.with_suffix(".socket")):
+        unit_file.unlink(missing_ok=True)
     boot.systemctl("daemon-reload")
     return True
 
@@ -117,12 +117,12 @@ def _action(name: str, layout: Layout) -> list[str]:
 
 
 async def pass_on(layout: Layout) -> None:
-    """The service: carry the connections of systemd's socket to the engine, until none has come for a while."""
+    """The service: proxy the connections of systemd's socket to the engine, and exit when idle."""
     from cri_runtime.build.agent import join
 
     starting, clients = asyncio.Lock(), set()
 
-    async def carry(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async def forward(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         clients.add(writer)
         try:
             try:
@@ -137,7 +137,7 @@ async def pass_on(layout: Layout) -> None:
             writer.close()
             clients.remove(writer)
 
-    async with await asyncio.start_server(carry, sock=socket.socket(fileno=SYSTEMD_FD)):
+    async with await asyncio.start_server(forward, sock=socket.socket(fileno=SYSTEMD_FD)):
         await asyncio.sleep(IDLE_S)
-        while clients:  # noqa: ASYNC110 - the service need not end promptly
+        while clients:  # noqa: ASYNC110 - the service need not exit promptly
             await asyncio.sleep(IDLE_S)

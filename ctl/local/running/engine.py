@@ -22,12 +22,12 @@ def ensure_engine(layout: Layout, endpoint: str) -> Path:
 
     A runtime of ``ctl up`` holds that socket. For any other, an engine is started here, with its files in ``layout``.
     """
-    beside, path = Path(endpoint.removeprefix("unix://")).with_name(SOCKET), own_socket(endpoint, layout.state_dir)
-    for each in (beside, path) if endpoint.endswith(f"/{layout.runtime_socket.name}") else (path,):
-        if _answers(each):
-            return each
+    adjacent, path = Path(endpoint.removeprefix("unix://")).with_name(SOCKET), own_socket(endpoint, layout.state_dir)
+    for candidate in (adjacent, path) if endpoint.endswith(f"/{layout.runtime_socket.name}") else (path,):
+        if _responds(candidate):
+            return candidate
     if endpoint.startswith("unix://") and not listens(endpoint.removeprefix("unix://")):
-        raise LabError(unreachable(endpoint, "nobody listens there"))  # before creating anything
+        raise LabError(unreachable(endpoint, "nothing is listening there"))  # before creating anything
     try:
         check_unused(layout)
         make_directory(layout.state_dir, 0o700)
@@ -41,17 +41,17 @@ def ensure_engine(layout: Layout, endpoint: str) -> Path:
             argv, stdin=subprocess.DEVNULL, stdout=log, stderr=log, cwd="/", start_new_session=True
         )
     deadline = time.monotonic() + PATIENCE_S
-    while not _answers(path):
+    while not _responds(path):
         if child.poll() is not None or time.monotonic() > deadline:
             child.kill()
-            said = layout.log("engine").read_text(errors="replace").strip().rpartition("\n")[2]
-            raise LabError(f"the container engine does not start: {said.removeprefix('error: ')}")
+            last_line = layout.log("engine").read_text(errors="replace").strip().rpartition("\n")[2]
+            raise LabError(f"the container engine failed to start: {last_line.removeprefix('error: ')}")
         time.sleep(0.01)
     return path
 
 
-def _answers(path: Path) -> bool:
-    """Whether an engine serves the socket. The request also keeps an idle one from ending."""
+def _responds(path: Path) -> bool:
+    """Whether an engine serves the socket. The request also keeps an idle one from exiting."""
     with socket.socket(socket.AF_UNIX) as probe:
         try:
             probe.settimeout(PATIENCE_S)

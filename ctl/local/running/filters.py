@@ -28,8 +28,8 @@ def obstacles(settings: Settings) -> list[Obstacle]:
     Filters that only concern services count once the proxy has run: it adds the rules against them.
     """
     with suppress(OSError):
-        here = [node for node in nodes(settings) if (kernel.DEVICES / node.bridge).exists()]
-        return kernel.look(list(_packets(settings, here, with_services=_has_proxy(settings)))) if here else []
+        active = [node for node in nodes(settings) if (kernel.DEVICES / node.bridge).exists()]
+        return kernel.look(list(_packets(settings, active, with_services=_has_proxy(settings)))) if active else []
     return []
 
 
@@ -40,7 +40,7 @@ def _has_proxy(settings: Settings) -> bool:
 
 
 def _suffix(settings: Settings) -> str:
-    """How the names of the proxy's tables end."""
+    """The suffix of the names of the proxy's tables."""
     return settings.service_cidr.partition("/")[0].replace(".", "_")
 
 
@@ -53,7 +53,7 @@ def foreseen_obstacles(settings: Settings) -> list[Obstacle]:
 
 @contextmanager
 def warned_of(layout: Layout) -> Iterator[None]:
-    """Warn of such filters at the end of the block, also if it failed, because they may be the reason."""
+    """Warn of such filters at the end of the block, even if it failed, because they may be the reason."""
     try:
         yield
     finally:
@@ -62,9 +62,9 @@ def warned_of(layout: Layout) -> Iterator[None]:
                 cli.echo(f"warning: {obstacle}", err=True)
 
 
-def _packets(settings: Settings, among: Iterable[Node], with_services: bool = True) -> Iterator[Packet]:
+def _packets(settings: Settings, cluster_nodes: Iterable[Node], with_services: bool = True) -> Iterator[Packet]:
     uplink, service = kernel.uplink(), settings.service_cidr.partition("/")[0]
-    for node in (node for node in among if node.pod_cidr):
+    for node in (node for node in cluster_nodes if node.pod_cidr):
         pod = node.pod_cidr.partition("/")[0].removesuffix(".0") + ".2"
         yield from of_pods(node.bridge, pod, uplink)
         if with_services:

@@ -1,4 +1,4 @@
-"""A CRI runtime that runs already, such as containerd, as the runtime of this machine's node."""
+"""Support for an external CRI runtime, such as containerd, as the runtime of this host's node."""
 
 import asyncio
 from pathlib import Path
@@ -17,16 +17,16 @@ from protos.cri.runtime_pb2_grpc import RuntimeServiceStub
 ANSWER_S = 5.0
 REMOVAL_S = 60.0
 OWNER = "knarr.dev/kubelet"
-"""The annotation of our pods there, see ``control.kubelet.decisions.state``."""
+"""The annotation that marks this cluster's pods, see ``control.kubelet.decisions.state``."""
 PLUGINS = ("ptp", "host-local", "loopback")
 """The CNI plugins with which the kubelet gives pods a network."""
 
 
 def endpoint_of(text: str, layout: Layout) -> str:
-    """A socket as a URL; empty for that of our own runtime. Raises LabError."""
+    """A socket as a URL; empty for that of the built-in runtime. Raises LabError."""
     path = text.removeprefix("unix://")
     if not path.startswith("/"):
-        raise LabError(f"--runtime-endpoint {text} is no socket such as unix:///run/containerd/containerd.sock")
+        raise LabError(f"--runtime-endpoint {text} is not a socket such as unix:///run/containerd/containerd.sock")
     return "" if Path(path) == layout.runtime_socket else f"unix://{path}"
 
 
@@ -35,14 +35,14 @@ def chosen(layout: Layout, flag: str | None) -> str | None:
     would change its runtime: its pods and their addresses depend on it."""
     if not flag:
         return None
-    asked = endpoint_of(flag, layout)
-    if layout.config.exists() and (before := read_settings(layout)).runtime != asked:
-        now = before.runtime or "a runtime of its own"
+    requested = endpoint_of(flag, layout)
+    if layout.config.exists() and (before := read_settings(layout)).runtime != requested:
+        current = before.runtime or "the built-in runtime"
         raise LabError(
-            f"node {before.node_name} runs its pods with {now}, and keeps it: choose another --state-dir, or remove "
-            "the cluster with all its objects, volumes and images ('ctl down --purge')"
+            f"node {before.node_name} runs its pods with {current}, which cannot be changed: choose another "
+            "--state-dir, or remove the cluster with all its objects, volumes and images ('ctl down --purge')"
         )
-    return asked
+    return requested
 
 
 def check(endpoint: str) -> str:
@@ -57,9 +57,9 @@ async def _check(endpoint: str) -> str:
             version = await runtime.Version(cri.VersionRequest(), timeout=ANSWER_S)
             status = await runtime.Status(cri.StatusRequest(verbose=True), timeout=ANSWER_S)
         except grpc.aio.AioRpcError as err:
-            raise LabError(_explained(endpoint, err)) from err
+            raise LabError(_describe_error(endpoint, err)) from err
     name = f"{version.runtime_name} {version.runtime_version}"
-    states = {each.type: each for each in status.status.conditions}
+    states = {condition.type: condition for condition in status.status.conditions}
     if "RuntimeReady" in states and not states["RuntimeReady"].status:
         raise LabError(f"{name} at {endpoint} is not ready: {states['RuntimeReady'].message}")
     if "NetworkReady" in states and not states["NetworkReady"].status:
@@ -72,13 +72,13 @@ async def _check(endpoint: str) -> str:
     return name
 
 
-def _explained(endpoint: str, err: grpc.aio.AioRpcError) -> str:
+def _describe_error(endpoint: str, err: grpc.aio.AioRpcError) -> str:
     if err.code() is grpc.StatusCode.UNIMPLEMENTED:
         return (
-            f'{endpoint} does not serve CRI. Docker\'s package of containerd turns that off: take "cri" out of '
+            f'{endpoint} does not serve CRI. Docker\'s package of containerd disables it: remove "cri" from '
             "disabled_plugins in /etc/containerd/config.toml, and restart containerd"
         )
-    return f"no runtime answers at {endpoint}: start it, such as with 'systemctl start containerd' ({_cause(err)})"
+    return f"no runtime responds at {endpoint}: start it, for example with 'systemctl start containerd' ({_cause(err)})"
 
 
 def _cause(err: grpc.aio.AioRpcError) -> str:
@@ -95,29 +95,29 @@ def health(endpoint: str) -> tuple[bool, str]:
 
 
 async def remove_pods(layout: Layout, settings: Settings) -> int:
-    """Remove this cluster's pods from the runtime, and the network that it got for them. Return how many there were.
+    """Remove this cluster's pods from the runtime, and their network configuration. Return how many there were.
 
-    Pods and containers of others stay. Raises LabError.
+    Other pods and containers are kept. Raises LabError.
     """
     async with open_channel(settings.runtime) as channel:
         runtime: Any = RuntimeServiceStub(channel)
         try:
             sandboxes = (await runtime.ListPodSandbox(cri.ListPodSandboxRequest(), timeout=REMOVAL_S)).items
-            ours = [each.id for each in sandboxes if each.annotations.get(OWNER) == layout.cgroup_root]
+            own_ids = [sandbox.id for sandbox in sandboxes if sandbox.annotations.get(OWNER) == layout.cgroup_root]
             async with asyncio.TaskGroup() as tasks:
-                for id in ours:
+                for id in own_ids:
                     tasks.create_task(_remove(runtime, id))
             status = await runtime.Status(cri.StatusRequest(verbose=True), timeout=ANSWER_S)
         except* grpc.aio.AioRpcError as group:
             err = group.exceptions[0]
-            why = _cause(err) if isinstance(err, grpc.aio.AioRpcError) else str(err)
+            reason = _cause(err) if isinstance(err, grpc.aio.AioRpcError) else str(err)
             raise LabError(
-                f"this node's pods are still in {settings.runtime}, which does not remove them: start or repair it, "
-                f"and repeat this command ({why})"
+                f"this node's pods are still in {settings.runtime}, which failed to remove them: start or repair it, "
+                f"and repeat this command ({reason})"
             ) from group
     if directory := containerd.configurations_of(status.info):
         (directory / containerd.NETWORK).unlink(missing_ok=True)
-    return len(ours)
+    return len(own_ids)
 
 
 async def _remove(runtime: Any, id: str) -> None:

@@ -10,12 +10,12 @@ from ctl.local.state.layout import Layout
 from ctl.local.state.settings import Settings
 
 
-def decide(layout: Layout, settings: Settings, asked: bool | None) -> tuple[Settings, str]:
-    """The settings to start with. If another process has the port of the HTTP API, it stays off, and the text says why.
+def decide(layout: Layout, settings: Settings, requested: bool | None) -> tuple[Settings, str]:
+    """The settings to start with, and a reason if the HTTP API stays off because another process has its port.
 
     Each later start of the API server tries again. Any other cluster that was up before keeps its setting.
     """
-    if asked is not None:
+    if requested is not None:
         return replace(settings, rest_postponed=False), ""
     if settings.joined or (layout.config.exists() and not settings.rest_postponed):
         return settings, ""
@@ -24,7 +24,7 @@ def decide(layout: Layout, settings: Settings, asked: bool | None) -> tuple[Sett
     served = replace(settings, rest=True, tokens=True, rest_postponed=False)
     plain, full = apiserver(layout, settings), apiserver(layout, served)
     try:
-        check_ports([replace(full, listens=[each for each in full.listens if each not in plain.listens])])
+        check_ports([replace(full, listens=[address for address in full.listens if address not in plain.listens])])
     except AddressTaken as err:
         return replace(settings, rest_postponed=True), str(err)
     return served, ""

@@ -15,49 +15,49 @@ RETRY_S = 0.05
 """Pause between requests to an HTTP component. It has no event for "it is up now", unlike a gRPC channel."""
 
 ANSWER_S = 10.0
-"""How long a component may take to say how it is. A slow machine needs seconds for a TLS connection."""
+"""The timeout of a health check. A slow host needs seconds for a TLS connection."""
 
 FAST_RECONNECT = [("grpc.max_reconnect_backoff_ms", 200)]
 SERVING = health_pb2.HealthCheckResponse.SERVING
 
 
 async def wait_until_healthy(component: Component, layout: Layout) -> None:
-    """Return when ``component`` reports that it serves. The caller sets the deadline."""
+    """Return when ``component`` reports that it is serving. The caller sets the deadline."""
     if component.probe is Probe.HTTP:
         while not await _http_ok(component.address):  # noqa: ASYNC110 - another process's readiness has no Event
             await asyncio.sleep(RETRY_S)
         return
     async with open_channel(component.address, _tls(component, layout), FAST_RECONNECT) as channel:
         stub = health_pb2_grpc.HealthStub(channel)
-        while not await _says_serving(stub):
+        while not await _watch_until_serving(stub):
             pass
 
 
-async def _says_serving(stub: health_pb2_grpc.HealthStub) -> bool:
-    """Watch its health until it serves. Returns False if the stream breaks; then try again."""
+async def _watch_until_serving(stub: health_pb2_grpc.HealthStub) -> bool:
+    """Watch a component's health until it is serving. Returns False if the stream breaks; then try again."""
     with suppress(grpc.RpcError):
-        async for answer in stub.Watch(health_pb2.HealthCheckRequest(), wait_for_ready=True):
-            if answer.status == SERVING:
+        async for response in stub.Watch(health_pb2.HealthCheckRequest(), wait_for_ready=True):
+            if response.status == SERVING:
                 return True
     await asyncio.sleep(RETRY_S)
     return False
 
 
 async def is_healthy(component: Component, layout: Layout, timeout_s: float = ANSWER_S) -> bool:
-    """Whether ``component`` serves now."""
+    """Whether ``component`` is serving now."""
     if component.probe is Probe.HTTP:
         return await _http_ok(component.address)
     async with open_channel(component.address, _tls(component, layout)) as channel:
         try:
             stub = health_pb2_grpc.HealthStub(channel)
-            answer = await stub.Check(health_pb2.HealthCheckRequest(), timeout=timeout_s)
+            response = await stub.Check(health_pb2.HealthCheckRequest(), timeout=timeout_s)
         except grpc.RpcError:
             return False
-        return bool(answer.status == SERVING)
+        return bool(response.status == SERVING)
 
 
 async def disk_trouble(store: Component, layout: Layout) -> str:
-    """The message of this machine's store while it waits for space; else empty."""
+    """The message of this host's store while it waits for disk space; otherwise empty."""
     from raftstore.client import Client
 
     async with Client([f"https://{store.address}"], store_tls(layout)) as client:

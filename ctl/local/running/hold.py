@@ -1,7 +1,7 @@
-"""Lets new connections to services wait while the proxy restarts, instead of refusing them.
+"""Delays new connections to services while the proxy restarts, instead of refusing them.
 
-A table of ours in the packet filter drops their first packets, which clients send again after a second. The kernel
-removes the table when this process ends, however it ends.
+A temporary nftables table drops their first packets, which clients retransmit after a second. The kernel removes the
+table when this process exits, for any reason.
 """
 
 from collections.abc import Iterator
@@ -20,16 +20,16 @@ ACCEPT, DROP = nft.verdict(nft.ACCEPT), nft.verdict(nft.DROP)
 def held(settings: Settings) -> Iterator[None]:
     """Hold new connections to the cluster's services during the block. Older kernels refuse them."""
     with Netlink(NETLINK_NETFILTER) as kernel:
-        with suppress(OSError):  # the kernel knows no tables that end by themselves, or we may not filter packets
+        with suppress(OSError):  # the kernel does not support temporary tables, or we may not filter packets
             kernel.request(*table(settings))
         yield
 
 
 def table(settings: Settings) -> list[Request]:
-    """The transaction that begins to hold connections. Pure."""
+    """The transaction that starts holding connections. Pure."""
     name, chain = f"{settings.bridge}_hold", "new"
-    networks = [each for each in (settings.service_cidr, settings.load_balancer_cidr, settings.lan) if each]
-    drops = [_to(IPv4Network(each)) for each in networks]
+    networks = [cidr for cidr in (settings.service_cidr, settings.load_balancer_cidr, settings.lan) if cidr]
+    drops = [_to(IPv4Network(cidr)) for cidr in networks]
     drops.append([*nft.match_local_destination(), *nft.match_ports(*NODE_PORTS)])
     return nft.transaction(
         [

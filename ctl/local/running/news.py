@@ -25,16 +25,16 @@ def event_of(node: str, message: str, now: float) -> core.Event:
     """The event for a restarted component of ``node``. Pure."""
     event = core.Event(type="Warning", reason=REASON, message=message, count=1, reportingComponent="supervisor")
     event.metadata.namespace, event.metadata.name = "default", f"{node}.{int(now * 1e9):x}"
-    about = event.involvedObject
+    involved = event.involvedObject
     # The uid is the node's name, as in the kubelet's events.
-    about.apiVersion, about.kind, about.name, about.uid = "v1", "Node", node, node
+    involved.apiVersion, involved.kind, involved.name, involved.uid = "v1", "Node", node, node
     event.source.component, event.source.host = "supervisor", node
     event.firstTimestamp.seconds = event.lastTimestamp.seconds = int(now)
     return event
 
 
 async def tell(layout: Layout, messages: Sequence[str]) -> None:
-    """Record an event for each message, once the apiserver answers. Raises TimeoutError, errors.ApiError."""
+    """Record an event for each message, once the apiserver is healthy. Raises TimeoutError, errors.ApiError."""
     settings = read_settings(layout)
     async with asyncio.timeout(DEADLINE_S):
         if not settings.is_guest:
@@ -48,4 +48,4 @@ if __name__ == "__main__":
     try:
         asyncio.run(tell(Layout(Path(sys.argv[1])), sys.argv[2:]))
     except (TimeoutError, errors.ApiError) as err:
-        sys.exit(f"the cluster was not told of a restart: {err}")
+        sys.exit(f"cannot record the event for a restart: {err}")

@@ -1,4 +1,4 @@
-"""Waits for a component while it works, however slow the machine is, and says what takes long."""
+"""Waits for a component as long as it makes progress, however slow the host is, and reports long waits."""
 
 import asyncio
 import threading
@@ -21,17 +21,17 @@ LOOK_INTERVAL_S = 2.0
 async def patiently(work: Coroutine[Any, Any, T], process: Callable[[], Process | None], deadline_s: float) -> T:
     """Await ``work``, which depends on ``process``. Raises TimeoutError if it is not done after ``deadline_s``.
 
-    Time in which the process had to wait for the processor or the disk does not count.
+    Time in which the process had to wait for the CPU or the disk does not count.
     """
     loop, task = asyncio.get_running_loop(), asyncio.ensure_future(work)
-    chance_s, cpu_before_s, looked_at = 0.0, 0.0, loop.time()
+    effective_s, cpu_before_s, checked_at = 0.0, 0.0, loop.time()
     try:
         while not (await asyncio.wait([task], timeout=LOOK_INTERVAL_S))[0]:
             running, now = process(), loop.time()
             cpu_s, is_waiting = children.activity(running.pid) if running else (0.0, False)
-            chance_s += rules.chance_s(now - looked_at, max(cpu_s - cpu_before_s, 0.0), is_waiting, slowness=1.0)
-            cpu_before_s, looked_at = cpu_s, now
-            if chance_s >= deadline_s:
+            effective_s += rules.chance_s(now - checked_at, max(cpu_s - cpu_before_s, 0.0), is_waiting, slowness=1.0)
+            cpu_before_s, checked_at = cpu_s, now
+            if effective_s >= deadline_s:
                 raise TimeoutError
         return task.result()
     finally:
@@ -41,14 +41,14 @@ async def patiently(work: Coroutine[Any, Any, T], process: Callable[[], Process 
 
 @contextmanager
 def waiting_for(what: str, log: Path | None = None) -> Iterator[None]:
-    """Say on stderr what the block waits for, again and again while it takes long, with the last line of ``log``."""
-    began, done = time.monotonic(), threading.Event()
+    """Periodically print to stderr what the block is waiting for, with the last line of ``log``."""
+    started, done = time.monotonic(), threading.Event()
     since = log_size(log) if log else 0
 
     def remind() -> None:
         while not done.wait(REMINDER_S):
-            last = "".join(f"; its log says: {line}" for line in (log_tail(log, since) if log else [])[-1:])
-            echo(f"waiting for {what} ({time.monotonic() - began:.0f} s){last}", err=True)
+            last = "".join(f"; last log line: {line}" for line in (log_tail(log, since) if log else [])[-1:])
+            echo(f"waiting for {what} ({time.monotonic() - started:.0f} s){last}", err=True)
 
     threading.Thread(target=remind, name="reminder", daemon=True).start()
     try:

@@ -1,4 +1,4 @@
-"""Checks whether components can listen and have their network, and which process prevents it."""
+"""Checks that the ports and the network of components are free, and finds the process that is using them."""
 
 import os
 import re
@@ -36,57 +36,65 @@ def check_ports(components: Iterable[Component]) -> None:
     for component in components:
         for address in component.listens:
             if not _can_bind(address):
-                holder = holder_of(int(address.rpartition(":")[2]))
-                raise AddressTaken(component.name, address, holder, as_typed(shifted(sys.argv[1:], free_shift())))
+                owner = holder_of(int(address.rpartition(":")[2]))
+                raise AddressTaken(component.name, address, owner, as_typed(shifted(sys.argv[1:], free_shift())))
 
 
 def check_network(component: Component) -> None:
     """Raise NetworkTaken if ``component`` is a runtime whose bridge belongs to another cluster."""
-    if holder := network_holder(component):
-        raise NetworkTaken(_flags(component.argv)["--bridge"], holder)
+    if owner := network_holder(component):
+        raise NetworkTaken(_flags(component.argv)["--bridge"], owner)
 
 
 def network_holder(component: Component) -> str:
-    """The file directory of another cluster's runtime that uses the same bridge; empty if there is none. A cluster on
-    a runtime that is not ours is known by its proxy, and the service addresses of that.
+    """The root directory of another cluster's runtime that uses the same bridge; empty if there is none. A cluster on
+    an external runtime is recognized by the service addresses of its proxy.
 
     If that runtime is about to remove the bridge, wait for it.
     """
-    ours = _flags(component.argv)
-    if "--bridge" not in ours:
+    own_flags = _flags(component.argv)
+    if "--bridge" not in own_flags:
         return ""
     for pid in pids():
-        theirs = _flags(command_line(pid))
-        if theirs.get("--bridge") == ours["--bridge"] and theirs.get("--root") != ours["--root"] and _is_near(pid):
-            if "--teardown" not in theirs:
-                return theirs.get("--root", "")
-            _wait_for_end(pid)
-        elif _serves_for_another(theirs, ours) and _is_near(pid):
-            return _home(theirs)
+        other_flags = _flags(command_line(pid))
+        if (
+            other_flags.get("--bridge") == own_flags["--bridge"]
+            and other_flags.get("--root") != own_flags["--root"]
+            and _shares_network_namespace(pid)
+        ):
+            if "--teardown" not in other_flags:
+                return other_flags.get("--root", "")
+            _wait_for_exit(pid)
+        elif _is_conflicting_proxy(other_flags, own_flags) and _shares_network_namespace(pid):
+            return _state_dir(other_flags)
     return ""
 
 
-def _serves_for_another(proxy: Mapping[str, str], runtime: Mapping[str, str]) -> bool:
+def _is_conflicting_proxy(proxy: Mapping[str, str], runtime: Mapping[str, str]) -> bool:
     """Whether these are flags of a proxy with the service addresses of the runtime's cluster, but of another one."""
-    services, home = proxy.get("--service-cidr"), _home(proxy)
-    return bool(home) and services in runtime.get("--cluster-cidr", "").split(",") and home != _home(runtime)
+    services, state_dir = proxy.get("--service-cidr"), _state_dir(proxy)
+    return (
+        bool(state_dir)
+        and services in runtime.get("--cluster-cidr", "").split(",")
+        and state_dir != _state_dir(runtime)
+    )
 
 
-def _home(flags: Mapping[str, str]) -> str:
+def _state_dir(flags: Mapping[str, str]) -> str:
     """The state directory of the cluster to which a runtime or a proxy with these flags belongs."""
     if "--root" in flags:
         return re.sub(r"(/nodes/[^/]+)?/cri$", "", flags["--root"])
     return flags.get("--apiservers-file", "").removesuffix("/apiservers")
 
 
-def _wait_for_end(pid: int) -> None:
+def _wait_for_exit(pid: int) -> None:
     with suppress(ProcessLookupError):
-        end = compat.pidfd_open(pid)
-        select.select([end], [], [], TEARDOWN_DEADLINE_S)
-        os.close(end)
+        pidfd = compat.pidfd_open(pid)
+        select.select([pidfd], [], [], TEARDOWN_DEADLINE_S)
+        os.close(pidfd)
 
 
-def _is_near(pid: int) -> bool:
+def _shares_network_namespace(pid: int) -> bool:
     """Whether a process is in our network namespace, and so sees the same devices."""
     with suppress(OSError):
         return Path(f"/proc/{pid}/ns/net").readlink() == Path("/proc/self/ns/net").readlink()
@@ -123,23 +131,23 @@ def shifted(words: Sequence[str], offset: int) -> list[str]:
     """The given command line with ``--port-offset``, if it starts a cluster, else that of ``ctl up``. Pure."""
     if not {"up", "demo"} & set(words):
         words = ["up"]
-    kept = [
+    remaining = [
         word
         for before, word in zip(["", *words], words, strict=False)
         if FLAG not in (before, word) and not word.startswith(f"{FLAG}=")
     ]
-    return [*kept, FLAG, str(offset)]
+    return [*remaining, FLAG, str(offset)]
 
 
 def free_shift() -> int:
-    """An offset that is free now, and stays free when all other clusters of this machine are up."""
+    """An offset that is free now, and stays free when all other clusters of this host are up."""
     reserved = {port + offset for offset in offsets() for port in PORTS.values()}
     return shift_of(reserved | {port for _, port, _ in _listeners()})
 
 
 def holder_of(port: int) -> str:
     """The process that listens on TCP ``port``, as ``program (pid N)``; empty if it cannot be seen."""
-    inodes = {inode for _, theirs, inode in _listeners() if theirs == port}
+    inodes = {inode for _, listening_port, inode in _listeners() if listening_port == port}
     for pid in pids() if inodes else ():
         if inodes.intersection(_descriptors(pid)):
             return f"{Path(f'/proc/{pid}/comm').read_text().strip()} (pid {pid})"
@@ -148,7 +156,7 @@ def holder_of(port: int) -> str:
 
 def is_shadowed(address: str, port: int) -> bool:
     """Whether connections to an IPv4 address and TCP port would go to a listener on all addresses."""
-    addresses = {theirs for theirs, number, _ in _listeners() if number == port}
+    addresses = {listening_address for listening_address, number, _ in _listeners() if number == port}
     return address not in addresses and not addresses.isdisjoint(("0.0.0.0", ""))
 
 

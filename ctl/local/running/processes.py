@@ -79,7 +79,7 @@ def identify(pid: int) -> Process | None:
 
 
 def start(component: Component, layout: Layout) -> "Started":
-    """Start ``component`` in a session of its own, its output appended to its log.
+    """Start ``component`` in its own session, with its output appended to its log.
 
     Raises OSError when the program cannot be started.
     """
@@ -100,7 +100,7 @@ def start(component: Component, layout: Layout) -> "Started":
 
 
 def wait_for_words(process: Process) -> None:
-    """Return when the command line of a started process can be read, or the process has ended.
+    """Return when the command line of a started process can be read, or the process has exited.
 
     Popen and posix_spawn(3) return while execve(2) still runs, before the kernel has stored the arguments.
     """
@@ -128,25 +128,25 @@ class Running(Protocol):
         """Its process."""
 
     async def ended(self) -> str:
-        """Wait for it to end, and say how."""
+        """Wait for it to exit, and describe how it exited."""
 
     def release(self) -> None:
-        """The caller does not wait for its end any more."""
+        """Stop waiting for it to exit."""
 
 
 @dataclass(frozen=True)
 class Started:
-    """A component that this process has started. ``child`` is kept to notice and reap its end."""
+    """A component that this process has started. ``child`` is kept to detect its exit and reap it."""
 
     component: Component
     process: Process
     child: "subprocess.Popen[bytes]"
 
     async def ended(self) -> str:
-        """Wait for it to end, and say how."""
+        """Wait for it to exit, and describe how it exited."""
         await wait_for_exit(self.process.pid)
         code = self.child.wait()
-        return f"was killed by signal {-code}" if code < 0 else f"ended with exit code {code}"
+        return f"was killed by signal {-code}" if code < 0 else f"exited with code {code}"
 
     def release(self) -> None:
         """Nothing to do: the component continues without this process."""
@@ -155,7 +155,7 @@ class Started:
 def _write_pid(path: Path, process: Process) -> None:
     """Record a process, if possible: without the file, ``find`` uses the command line.
 
-    A user may not write it, and on a full disk nobody can.
+    The user may lack permission to write it, or the disk may be full.
     """
     with suppress(OSError):
         replace_file(path, json.dumps(asdict(process)) + "\n", durable=False)
@@ -192,7 +192,7 @@ def pids() -> Iterator[int]:
 def command_line(pid: int) -> Sequence[str]:
     """The command line of a process; empty if it cannot be read."""
     try:
-        words = Path(f"/proc/{pid}/cmdline").read_text().rstrip("\0")  # a forked component's has further zeros
+        words = Path(f"/proc/{pid}/cmdline").read_text().rstrip("\0")  # a forked component's is padded with zeros
     except (OSError, UnicodeDecodeError):
         return []
     return words.split("\0") if words else []
@@ -209,12 +209,12 @@ def variable(pid: int, name: str) -> str:
 
 
 async def stop(process: Process, grace_s: float, first: signal.Signals = signal.SIGTERM) -> bool:
-    """Send the signal ``first``, and after ``grace_s`` SIGKILL. Returns whether the process ended by itself."""
-    for number, patience_s in ((first, grace_s), (signal.SIGKILL, 10.0)):
+    """Send the signal ``first``, and after ``grace_s`` SIGKILL. Returns whether the process exited without SIGKILL."""
+    for number, timeout_s in ((first, grace_s), (signal.SIGKILL, 10.0)):
         if not _signal(process, number):
             return True
         try:
-            async with asyncio.timeout(patience_s):
+            async with asyncio.timeout(timeout_s):
                 await wait_for_exit(process.pid)
             return number != signal.SIGKILL
         except TimeoutError:
@@ -223,7 +223,7 @@ async def stop(process: Process, grace_s: float, first: signal.Signals = signal.
 
 
 def _signal(process: Process, number: signal.Signals) -> bool:
-    """Signal this process; False if it has ended."""
+    """Signal this process; False if it has exited."""
     try:
         pidfd = compat.pidfd_open(process.pid)
     except ProcessLookupError:
@@ -240,17 +240,17 @@ def _signal(process: Process, number: signal.Signals) -> bool:
 
 
 async def wait_for_exit(pid: int) -> None:
-    """Return when the process has ended, or if there is none."""
+    """Return when the process has exited, or if there is none."""
     try:
         pidfd = compat.pidfd_open(pid)
     except OSError as err:
         if err.errno == errno.ESRCH:
             return
         raise
-    loop, ended = asyncio.get_running_loop(), asyncio.Event()
-    loop.add_reader(pidfd, ended.set)
+    loop, exited = asyncio.get_running_loop(), asyncio.Event()
+    loop.add_reader(pidfd, exited.set)
     try:
-        await ended.wait()
+        await exited.wait()
     finally:
         loop.remove_reader(pidfd)
         os.close(pidfd)

@@ -23,7 +23,7 @@ WHAT = "using the node runtime"
 
 
 def ensure_runtime(layout: Layout) -> str:
-    """The CRI endpoint of ``layout``. If no runtime answers there, start it and print that on stderr.
+    """The CRI endpoint of ``layout``. If no runtime responds there, start it and report that on stderr.
 
     Raises LabError if it cannot be started.
     """
@@ -31,7 +31,7 @@ def ensure_runtime(layout: Layout) -> str:
     if layout.runtime_socket.exists() and asyncio.run(is_healthy(runtime, layout)):
         return layout.runtime_endpoint
     if os.geteuid() != 0:
-        return _from_outside(layout)
+        return _start_in_namespaces(layout)
     with inside(layout, WHAT), exclusive(layout):
         settings = settle(layout)
         runtime = _runtime(layout, settings)
@@ -40,13 +40,15 @@ def ensure_runtime(layout: Layout) -> str:
         with supervision.present(layout) as is_new:
             _start(layout, runtime)
             if is_new:  # other components still run, but their supervisor is gone
-                everyone = components.components(layout, settings)
-                supervision.keep(layout, settings, [each for each in everyone if processes.find(each, layout)])
+                all_components = components.components(layout, settings)
+                supervision.keep(
+                    layout, settings, [component for component in all_components if processes.find(component, layout)]
+                )
     print(f"started the node runtime of {layout.state_dir} ('ctl down' stops it)", file=sys.stderr)
     return layout.runtime_endpoint
 
 
-def _from_outside(layout: Layout) -> str:
+def _start_in_namespaces(layout: Layout) -> str:
     """Let a child enter the cluster's namespaces and start the runtime. This command keeps the user's network."""
     if code := subprocess.call([sys.executable, "-P", "-m", "ctl.local.service", "runtime", layout.state_dir]):
         raise Failure(code)

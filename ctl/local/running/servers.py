@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 
 
 def client_of(layout: Layout, settings: Settings, **options: Any) -> "Client":
-    """A client of the cluster's API with the rights of this machine's administrator."""
+    """A client of the cluster's API with the permissions of this host's administrator."""
     from control.client import Client
 
     if settings.is_guest:
@@ -26,13 +26,13 @@ def client_of(layout: Layout, settings: Settings, **options: Any) -> "Client":
 
 
 def store_access(layout: Layout, settings: Settings) -> "tuple[list[str], TLS | None]":
-    """The URLs of the store that runs now, and the credentials that it takes."""
+    """The URLs of the running store, and the credentials that it accepts."""
     return store_of(layout, settings) if settings.store else ([f"https://{settings.store_client}"], store_tls(layout))
 
 
 def store_tls(layout: Layout) -> "TLS":
-    """The credentials for this machine's store. Until ``ctl upgrade``, that of an older version takes the admin's."""
-    from ctl.local.running import processes  # here, since it loads asyncio
+    """The credentials for this host's store. Until ``ctl upgrade``, a store of an older version expects the admin's."""
+    from ctl.local.running import processes  # imported late, because it loads asyncio
 
     admin, process = layout.admin_tls(), processes.recorded(layout.pid_file("store"))
     is_older = process is not None and f"--trusted-ca-file={admin.ca}" in processes.command_line(process.pid)
@@ -40,17 +40,17 @@ def store_tls(layout: Layout) -> "TLS":
 
 
 def api_servers(layout: Layout, settings: Settings) -> list[str]:
-    """The addresses of all known API servers, at which every machine of the cluster reaches them."""
+    """The addresses of all known API servers, at which every host of the cluster reaches them."""
     with suppress(OSError):
         if known := layout.servers.read_text().split():
             return known
-    if settings.is_guest:  # it has no API server with our own protocol
+    if settings.is_guest:  # it has no API server with knarr's gRPC protocol
         return []
     return settings.joined.split(",") if settings.joined else [settings.at(settings.node_ip, "apiserver")]
 
 
 async def other_nodes(layout: Layout, settings: Settings, **options: Any) -> list[Any]:
-    """The nodes with knarr's kubelet on other machines. Raises ApiError."""
+    """The nodes with knarr's kubelet on other hosts. Raises ApiError."""
     from control.api.nodes import HOLLOW, is_ours, machine_of
     from protos.k8s.core_v1_pb2 import Node
 
@@ -61,18 +61,18 @@ async def other_nodes(layout: Layout, settings: Settings, **options: Any) -> lis
 
 def kubelet_of(node: Any) -> str:
     """The address of a node's kubelet. Pure."""
-    host = next((each.address for each in node.status.addresses if each.type == "InternalIP"), "")
+    host = next((entry.address for entry in node.status.addresses if entry.type == "InternalIP"), "")
     return f"{f'[{host}]' if ':' in host else host}:{node.status.daemonEndpoints.kubeletEndpoint.Port}"
 
 
 def api_server_of(url: str) -> str:
-    """The address of the API server beside the member with this peer URL. Pure."""
-    place = urlsplit(url)
-    host, port = place.hostname or "", (place.port or 0) - PORTS["store-peer"] + PORTS["apiserver"]
+    """The address of the API server next to the member with this peer URL. Pure."""
+    parts = urlsplit(url)
+    host, port = parts.hostname or "", (parts.port or 0) - PORTS["store-peer"] + PORTS["apiserver"]
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
 def peer_of(server: str) -> str:
-    """The peer URL of the member beside the API server with this address. Pure."""
+    """The peer URL of the member next to the API server with this address. Pure."""
     host, _, port = server.rpartition(":")
     return f"https://{host}:{int(port) - PORTS['apiserver'] + PORTS['store-peer']}"

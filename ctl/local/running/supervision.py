@@ -30,7 +30,7 @@ ANSWER_S = 10.0
 WARM_S = 600.0
 """How long a fork server may take to import all modules. Without one, components start by themselves."""
 FORKED_MIN = 3
-"""The number of missing components from which on a fork server is worth its start."""
+"""The minimum number of missing components for which a fork server is worth starting."""
 MODULES = {
     "apiserver": ("control.apiserver.main", "control.apiserver.rest.gateway"),
     "scheduler": ("control.scheduler.main",),
@@ -58,14 +58,14 @@ def running(layout: Layout) -> processes.Process | None:
     """The supervisor's process: from its pid file, else by its command line, since it may not have written the file
     yet.
 
-    Its child for health checks has the same command line, but is no session leader.
+    Its child for health checks has the same command line, but is not a session leader.
     """
     if (process := processes.recorded(layout.pid_file(NAME))) is not None:
         return process
-    words = supervisor(layout).argv[1:]
+    args = supervisor(layout).argv[1:]
     for pid in processes.pids():
         with suppress(ProcessLookupError):
-            if processes.command_line(pid)[1:] == words and os.getsid(pid) == pid:
+            if processes.command_line(pid)[1:] == args and os.getsid(pid) == pid:
                 return processes.identify(pid)
     return None
 
@@ -101,7 +101,7 @@ def present(layout: Layout) -> Iterator[bool]:
 
 
 def ensure(layout: Layout) -> bool:
-    """Start a supervisor unless one runs; returns whether it is new. It may need a moment until it answers."""
+    """Start a supervisor unless one is running; returns whether it is new. It may need a moment to respond."""
     program = supervisor(layout)
     by_systemd = boot.is_usable(layout)
     if (process := running(layout)) is not None:
@@ -121,45 +121,47 @@ def ensure(layout: Layout) -> bool:
 
 
 def stop(layout: Layout) -> None:
-    """Stop the supervisor; the components continue. It has nothing to save, so SIGTERM ends it at once."""
+    """Stop the supervisor; the components keep running. It has nothing to save, so SIGTERM terminates it at once."""
     if (process := running(layout)) is not None:
         with suppress(ProcessLookupError):
-            end = compat.pidfd_open(process.pid)
+            pidfd = compat.pidfd_open(process.pid)
             try:
                 if process.alive():  # checked after pidfd_open, which keeps the pid from being reused
-                    compat.pidfd_send_signal(end, signal.SIGTERM)
-                    select.select([end], [], [])
+                    compat.pidfd_send_signal(pidfd, signal.SIGTERM)
+                    select.select([pidfd], [], [])
             finally:
-                os.close(end)
+                os.close(pidfd)
     layout.supervisor_socket.unlink(missing_ok=True)
     layout.pid_file(NAME).unlink(missing_ok=True)
 
 
-def fork_server(wanted: Sequence[Component]) -> list[str]:
+def fork_server(desired: Sequence[Component]) -> list[str]:
     """The command line of a fork server for these components (see ``knarr.forks``). Pure."""
     modules = dict.fromkeys(COMMON_MODULES)
-    for component in wanted:
+    for component in desired:
         modules |= dict.fromkeys(next((MODULES[word] for word in component.argv if word in MODULES), ()))
-    room = max(len(os.fsencode("\0".join(component.argv))) for component in wanted)
-    return [sys.executable, "-P", "-m", "knarr.forks", *modules, "." * room]
+    padding = max(len(os.fsencode("\0".join(component.argv))) for component in desired)
+    return [sys.executable, "-P", "-m", "knarr.forks", *modules, "." * padding]
 
 
 def warm(layout: Layout, absent: Sequence[Component]) -> None:
-    """Let the supervisor prepare to start these components as forks of one process, if they are many."""
+    """Have the supervisor prepare to start these components as forks of one process, if there are enough of them."""
     if len(absent) >= FORKED_MIN:
         with waiting_for("Python to load the components"):
-            _tell(layout, {"do": "warm", "argv": fork_server(absent), "env": processes.environment()}, WARM_S, ANSWER_S)
+            _notify(
+                layout, {"do": "warm", "argv": fork_server(absent), "env": processes.environment()}, WARM_S, ANSWER_S
+            )
 
 
-def launch(component: Component, layout: Layout, patience_s: float = 0.0) -> processes.Running:
-    """Let the supervisor start a component, so that it notices its end. Without a supervisor, start it from here.
+def launch(component: Component, layout: Layout, connect_timeout_s: float = 0.0) -> processes.Running:
+    """Have the supervisor start a component, so that it detects its exit. Without a supervisor, start it directly.
 
     Raises OSError, LabError.
     """
-    if (connection := _connect(layout, patience_s)) is None:
+    if (connection := _connect(layout, connect_timeout_s)) is None:
         return processes.start(component, layout)
     part = part_of(component, layout, processes.environment())
-    process = processes.Process(**connection.ask({"do": "start", "part": part}))
+    process = processes.Process(**connection.request({"do": "start", "part": part}))
     processes.wait_for_words(process)
     return _Supervised(component, process, connection)
 
@@ -179,22 +181,22 @@ class _Supervised:
     connection: "_Connection"
 
     async def ended(self) -> str:
-        """Wait for it to end, and say how."""
+        """Wait for it to exit, and describe how it exited."""
         await processes.wait_for_exit(self.process.pid)
         with suppress(OSError, ValueError, KeyError):
-            return str(self.connection.hear()["ended"])
-        return "ended"
+            return str(self.connection.receive()["ended"])
+        return "exited"
 
     def release(self) -> None:
         """Leave it to the supervisor."""
         self.connection.close()
 
 
-def keep(layout: Layout, settings: Settings, wanted: Sequence[Component]) -> None:
-    """Tell the supervisor which components to keep running from now on. Raises LabError."""
+def keep(layout: Layout, settings: Settings, desired: Sequence[Component]) -> None:
+    """Send the supervisor the components to keep running from now on. Raises LabError."""
     environment = processes.environment()
     parts = []
-    for component in wanted:
+    for component in desired:
         process = processes.find(component, layout) or processes.Process(0, 0)
         running = {"pid": process.pid, "started_ticks": process.started_ticks}
         parts.append({**part_of(component, layout, environment), "process": running})
@@ -210,15 +212,15 @@ def keep(layout: Layout, settings: Settings, wanted: Sequence[Component]) -> Non
         "renewal": [_service("renew", layout), environment],
     }
     if (connection := _connect(layout, ANSWER_S)) is None:
-        raise LabError(f"the supervisor does not answer: see {layout.log(NAME)}")
-    connection.ask(request)
+        raise LabError(f"the supervisor does not respond: see {layout.log(NAME)}")
+    connection.request(request)
     connection.close()
 
 
 def expect(layout: Layout, settings: Settings, is_due: bool) -> None:
-    """Tell the supervisor the address and the range with which all components run, so that it notices a change.
+    """Send the supervisor the address and the range with which all components run, so that it detects a change.
 
-    ``is_due``: a change is not complete, and the supervisor has to go on with it.
+    ``is_due``: a change is incomplete, and the supervisor has to finish it.
     """
     expected = {
         "address": settings.node_ip,
@@ -228,7 +230,7 @@ def expect(layout: Layout, settings: Settings, is_due: bool) -> None:
         "argv": _service("follow", layout) if settings.restart else [],
         "env": processes.environment(),
     }
-    _tell(layout, {"do": "expect", **expected})
+    _notify(layout, {"do": "expect", **expected})
 
 
 def _service(action: str, layout: Layout) -> list[str]:
@@ -239,52 +241,54 @@ def renewal_failure(layout: Layout) -> str:
     """Why the supervisor's last attempt to renew certificates failed; empty if it did not."""
     if (connection := _connect(layout)) is not None:
         with closing(connection), suppress(LabError):  # the supervisor of an older version does not know the request
-            return str(connection.ask({"do": "renewal"})["failure"])
+            return str(connection.request({"do": "renewal"})["failure"])
     return ""
 
 
 def interrupt(layout: Layout) -> None:
-    """End the supervisor's attempt to follow a change. It holds the lock, and a user's command comes first."""
-    _tell(layout, {"do": "interrupt"})
+    """Cancel the supervisor's attempt to apply an address change. It holds the lock, and users' commands come first."""
+    _notify(layout, {"do": "interrupt"})
 
 
-def _tell(layout: Layout, question: Mapping[str, Any], timeout_s: float = ANSWER_S, patience_s: float = 0.0) -> None:
-    """Send a request that a cluster can do without. The supervisor of an older version does not know it."""
-    if (connection := _connect(layout, patience_s)) is not None:
+def _notify(
+    layout: Layout, request: Mapping[str, Any], timeout_s: float = ANSWER_S, connect_timeout_s: float = 0.0
+) -> None:
+    """Send an optional request, ignoring errors. The supervisor of an older version does not know it."""
+    if (connection := _connect(layout, connect_timeout_s)) is not None:
         with suppress(LabError):
-            connection.ask(question, timeout_s)
+            connection.request(request, timeout_s)
         connection.close()
 
 
 def history(layout: Layout) -> dict[str, dict[str, Any]]:
-    """The restarts and last ends of each component since the supervisor started; empty without a supervisor."""
+    """The restarts and last exits of each component since the supervisor started; empty without a supervisor."""
     if (connection := _connect(layout)) is None:
         return {}
-    response = connection.ask({"do": "status"})
+    response = connection.request({"do": "status"})
     connection.close()
     return response
 
 
 class _Connection:
-    """A connection to the supervisor: one request, and its answers. Each is a line of JSON."""
+    """A connection to the supervisor: one request, and its responses. Each is a line of JSON."""
 
     def __init__(self, connected: socket.socket) -> None:
         self._socket, self._lines = connected, connected.makefile("rb")
 
-    def ask(self, question: Mapping[str, Any], timeout_s: float = ANSWER_S) -> dict[str, Any]:
-        """Send the request and return the first answer. Raises LabError if that is an error, or there is none."""
+    def request(self, request: Mapping[str, Any], timeout_s: float = ANSWER_S) -> dict[str, Any]:
+        """Send the request and return the first response. Raises LabError if that is an error, or there is none."""
         self._socket.settimeout(timeout_s)
         try:
-            self._socket.sendall(json.dumps(question).encode() + b"\n")
-            answer = self.hear()
+            self._socket.sendall(json.dumps(request).encode() + b"\n")
+            response = self.receive()
         except (OSError, ValueError) as err:
-            raise LabError(f"the supervisor does not answer ({err}): try again") from err
-        if "error" in answer:
-            raise LabError(answer["error"])
-        return answer
+            raise LabError(f"the supervisor does not respond ({err}): try again") from err
+        if "error" in response:
+            raise LabError(response["error"])
+        return response
 
-    def hear(self) -> dict[str, Any]:
-        """The next answer. Raises OSError, ValueError."""
+    def receive(self) -> dict[str, Any]:
+        """The next response. Raises OSError, ValueError."""
         return dict(json.loads(self._lines.readline()))
 
     def close(self) -> None:
@@ -293,9 +297,9 @@ class _Connection:
         self._socket.close()
 
 
-def _connect(layout: Layout, patience_s: float = 0.0) -> _Connection | None:
+def _connect(layout: Layout, timeout_s: float = 0.0) -> _Connection | None:
     """A connection to the supervisor; None when there is none within ``patience_s``."""
-    ends_at = time.monotonic() + patience_s
+    deadline = time.monotonic() + timeout_s
     while True:
         connection = socket.socket(socket.AF_UNIX)
         connection.settimeout(ANSWER_S)
@@ -303,7 +307,7 @@ def _connect(layout: Layout, patience_s: float = 0.0) -> _Connection | None:
             connection.connect(str(layout.supervisor_socket))
         except OSError:
             connection.close()
-            if time.monotonic() >= ends_at:
+            if time.monotonic() >= deadline:
                 return None
             time.sleep(RETRY_S)
         else:

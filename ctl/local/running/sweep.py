@@ -53,9 +53,9 @@ def _remove_pod_routes(ip: IPRoute, settings: Settings) -> None:
 
 
 def _service_routes(ip: IPRoute, settings: Settings) -> list[tuple[str, Any]]:
-    ours = {settings.service_cidr, settings.load_balancer_cidr}
+    ranges = {settings.service_cidr, settings.load_balancer_cidr}
     routes = ((f"{route.get_attr('RTA_DST')}/{route['dst_len']}", route) for route in ip.get_routes(table=LOCAL_TABLE))
-    return [(cidr, route) for cidr, route in routes if cidr in ours]
+    return [(cidr, route) for cidr, route in routes if cidr in ranges]
 
 
 def remove_pod_cgroups(layout: Layout) -> None:
@@ -87,7 +87,7 @@ def unmount_volumes(layout: Layout) -> None:
 
 def remove_pod_logs(layout: Layout) -> None:
     """Remove pod logs that are outside the node's own directories. They are found by the pods' uids."""
-    from control.kubelet.housekeeping.podlogs import remove_logs  # here, because it is large and rarely needed
+    from control.kubelet.housekeeping.podlogs import remove_logs  # imported late: it is large and rarely needed
 
     pods = layout.kubelet / "pods"
     for pod in [*pods.iterdir()] if pods.is_dir() else []:
@@ -97,21 +97,21 @@ def remove_pod_logs(layout: Layout) -> None:
 def _hierarchies() -> list[Path]:
     """Mount points of cgroup hierarchies, v1 and v2."""
     fields = [*map(str.split, Path("/proc/self/mounts").read_text(errors="surrogateescape").splitlines())]
-    if any(each[0] == NO_CGROUPS for each in fields):  # it covers the machine's, and ends with the namespaces
+    if any(mount[0] == NO_CGROUPS for mount in fields):  # it hides the host's, and goes away with the namespaces
         return []
-    return [Path(each[1]) for each in fields if each[2] in ("cgroup", "cgroup2")]
+    return [Path(mount[1]) for mount in fields if mount[2] in ("cgroup", "cgroup2")]
 
 
 def leftovers(layout: Layout, settings: Settings) -> Iterator[str]:
     """Everything that is left of this cluster, one line each."""
     yield from (f"mount {point}" for point in mounts_below(layout))
-    everyone = nodes(settings)
-    yield from (f"cgroup {top}" for node in everyone for top in _pod_cgroups(node.files(layout)))
-    if network_holder(runtime(layout, settings, everyone[0])):
+    all_nodes = nodes(settings)
+    yield from (f"cgroup {top}" for node in all_nodes for top in _pod_cgroups(node.files(layout)))
+    if network_holder(runtime(layout, settings, all_nodes[0])):
         return  # another cluster got this network while this one was down
     with IPRoute() as ip:
         yield from (f"route local {cidr} dev lo" for cidr, _ in _service_routes(ip, settings))
-        for node in everyone:
+        for node in all_nodes:
             with suppress(NetlinkError):
                 if ip.link_lookup(ifname=node.bridge):
                     yield f"bridge {node.bridge}"
@@ -122,8 +122,8 @@ def mounts_below(layout: Layout) -> list[Path]:
     lines = Path("/proc/self/mountinfo").read_text(errors="surrogateescape").splitlines()
     points = [Path(_unescape(line.split()[4])) for line in lines]
     roots = (layout.state_dir.resolve(), layout.run.resolve())
-    ours = [point for point in points if any(point.is_relative_to(root) and point != root for root in roots)]
-    return sorted(ours, key=lambda point: len(point.parts), reverse=True)
+    inside = [point for point in points if any(point.is_relative_to(root) and point != root for root in roots)]
+    return sorted(inside, key=lambda point: len(point.parts), reverse=True)
 
 
 def _unescape(text: str) -> str:

@@ -19,42 +19,46 @@ from ctl.local.state.settings import Settings
 from knarr.ours import HOME, NAMES
 
 
-def outdated(layout: Layout, wanted: Sequence[Component]) -> list[Component]:
+def outdated(layout: Layout, desired: Sequence[Component]) -> list[Component]:
     """The components to restart, in order: all running ones, if one of them has the flags of another version.
 
     Components whose flags differ because of new settings are not included. Call this before the new settings are
     stored.
     """
     before = settled(layout)
-    running = {each.name: process for each in wanted if (process := processes.find(each, layout))}
-    ours = [each for each in wanted if each.name in running and before.get(each.name) == each.argv[1:]]
-    return ours if any(changed_flags(each, running[each.name]) for each in ours) else []
+    running = {component.name: process for component in desired if (process := processes.find(component, layout))}
+    unchanged = [
+        component
+        for component in desired
+        if component.name in running and before.get(component.name) == component.argv[1:]
+    ]
+    return unchanged if any(changed_flags(component, running[component.name]) for component in unchanged) else []
 
 
-def superseded(layout: Layout, wanted: Sequence[Component]) -> list[Component]:
+def superseded(layout: Layout, desired: Sequence[Component]) -> list[Component]:
     """The running components that do not run the installed code: it has changed since they started, or is elsewhere."""
     changed_at, path, old = _changed_at(), os.environ.get("PYTHONPATH", ""), []
-    for each in wanted:
-        if (process := processes.find(each, layout)) is None:
+    for component in desired:
+        if (process := processes.find(component, layout)) is None:
             continue
-        words, started_at = processes.command_line(process.pid), time.time() - process.uptime_s()
-        is_elsewhere = words[:1] != each.argv[:1] or processes.variable(process.pid, "PYTHONPATH") != path
-        if is_elsewhere or started_at < changed_at or changed_flags(each, process):
-            old.append(each)
+        argv, started_at = processes.command_line(process.pid), time.time() - process.uptime_s()
+        is_elsewhere = argv[:1] != component.argv[:1] or processes.variable(process.pid, "PYTHONPATH") != path
+        if is_elsewhere or started_at < changed_at or changed_flags(component, process):
+            old.append(component)
     return old
 
 
 def _changed_at() -> float:
-    """When the installed code has changed last. A file's ctime also tells of files that were moved here."""
+    """When the installed code last changed. Unlike mtime, ctime also covers files that were moved here."""
     files = (path for name in NAMES for path in Path(HOME, name).rglob("*.py"))
     return max(path.stat().st_ctime for path in files)
 
 
-def steps(old: Sequence[Component], everyone: Sequence[Component], together: bool) -> list[list[Component]]:
+def steps(old: Sequence[Component], all_components: Sequence[Component], together: bool) -> list[list[Component]]:
     """The components to replace, and which of them together. Pure.
 
-    ``together``: the API server stops before its store does, so that clients go on at another one at once, or because
-    it could not reach the new store. Otherwise it stays, and lets them wait for the store.
+    ``together``: the API server stops before its store does, so that clients fail over to another one at once, or
+    because it could not reach the new store. Otherwise it keeps running, and requests wait for the store.
 
     The runtime of an additional node is replaced with its kubelet: the two must agree on the node's host network.
     """
@@ -64,40 +68,42 @@ def steps(old: Sequence[Component], everyone: Sequence[Component], together: boo
         kind, _, number = component.name.partition("-")
         pair = [by_name.get(f"{name}-{number}") for name in ("cri_runtime", "kubelet")]
         if all(pair) and component in pair:
-            groups += [[each for each in pair if each]] if kind == "kubelet" else []
+            groups += [[member for member in pair if member]] if kind == "kubelet" else []
         elif component.name == "store" and together:
-            groups.append([component, *(each for each in everyone if each.name == "apiserver")])
+            groups.append([component, *(other for other in all_components if other.name == "apiserver")])
         elif not any(component in step for step in groups):
             groups.append([component])
     return groups
 
 
-async def renew(layout: Layout, settings: Settings, old: Sequence[Component], say: Say) -> None:
-    """Restart components one by one, each when the one before is healthy. Pods and containers continue, because their
-    supervisors do.
+async def renew(layout: Layout, settings: Settings, old: Sequence[Component], report: Say) -> None:
+    """Restart components one by one, each after the previous one is healthy. Pods and containers keep running, because
+    their supervisors do.
 
     Raises what ``converge`` raises. In that case the component runs again as before, and the next ``ctl up`` continues
     from there.
     """
-    everyone = components(layout, settings)
+    all_components = components(layout, settings)
     together = len(api_servers(layout, settings)) > 1 or store_tls(layout) == layout.admin_tls()
-    for step in steps(old, everyone, together):
-        others = [each for each in everyone if each not in step and processes.find(each, layout)]
-        supervision.keep(layout, settings, others)  # else the supervisor would restart the old ones
-        running = [(each, process) for each in step if (process := processes.find(each, layout))]
+    for step in steps(old, all_components, together):
+        others = [
+            component for component in all_components if component not in step and processes.find(component, layout)
+        ]
+        supervision.keep(layout, settings, others)  # otherwise the supervisor would restart the old ones
+        running = [(component, process) for component in step if (process := processes.find(component, layout))]
         if not running:
-            continue  # it has ended meanwhile; the caller starts missing components
-        before = [replace(each, argv=processes.command_line(process.pid)) for each, process in running]
+            continue  # it has exited meanwhile; the caller starts missing components
+        before = [replace(component, argv=processes.command_line(process.pid)) for component, process in running]
         is_proxy = step[0].name == "proxy"
         try:
             with held(settings) if is_proxy else nullcontext():
                 for _, process in reversed(running):
-                    # The next proxy adopts the routes and rules of a killed one, whose connections go on meanwhile.
+                    # The next proxy adopts the routes and rules of a killed one, so connections survive.
                     await processes.stop(process, STOP_GRACE_S, signal.SIGKILL if is_proxy else signal.SIGTERM)
-                await converge(layout, step, say, launch=supervision.launch_patiently)
+                await converge(layout, step, report, launch=supervision.launch_patiently)
         except BaseException:
             with suppress(OSError, LabError):
-                for each in before:
-                    supervision.launch(each, layout).release()
+                for component in before:
+                    supervision.launch(component, layout).release()
                 supervision.keep(layout, settings, [*others, *before])
             raise

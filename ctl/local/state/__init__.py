@@ -1,1 +1,1 @@
-"""The state of a cluster on this machine: paths, settings and keys."""
+"""The state of a cluster on this host: paths, settings and keys."""

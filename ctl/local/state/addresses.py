@@ -1,4 +1,4 @@
-"""The IPv4 addresses, network cards and routes of this machine, and whether it reaches a port of another."""
+"""The IPv4 addresses, network interfaces and routes of this host, and reachability checks for other hosts."""
 
 import socket
 import struct
@@ -18,7 +18,7 @@ CONNECT_S = 5.0
 
 
 class Route(NamedTuple):
-    """A route. ``gateway`` is None for a network on the link of the card."""
+    """A route. ``card`` is its interface, and ``gateway`` is None for a directly connected network."""
 
     network: IPv4Network
     card: str
@@ -26,7 +26,7 @@ class Route(NamedTuple):
 
 
 def cards() -> dict[IPv4Interface, str]:
-    """The addresses that other machines may use, each with the name of its network card."""
+    """The addresses that other hosts may use, each with the name of its network interface."""
     with Netlink() as kernel:
         dump = Request(RTM_GETADDR, NLM_F_DUMP, IFADDRMSG.pack(socket.AF_INET, 0, 0, 0, 0), "list the addresses")
         messages = kernel.request(dump)
@@ -40,28 +40,33 @@ def cards() -> dict[IPv4Interface, str]:
 
 
 def card_of(address: str) -> str:
-    """The name of the network card with ``address``; empty if there is none."""
-    return next((name for each, name in cards().items() if str(each.ip) == address), "")
+    """The name of the network interface with ``address``; empty if there is none."""
+    return next((name for candidate, name in cards().items() if str(candidate.ip) == address), "")
 
 
 def routes() -> list[Route]:
-    """The routes of the main table, without those that knarr has made."""
+    """The routes of the main table, without those that knarr created."""
     with Netlink() as kernel:
         dump = Request(RTM_GETROUTE, NLM_F_DUMP, RTMSG.pack(socket.AF_INET, *[0] * 8), "list the routes")
         messages = kernel.request(dump)
-    names, foreign = dict(socket.if_nameindex()), []
+    names, other_routes = dict(socket.if_nameindex()), []
     for message in messages:
         _, length, _, _, table, protocol, *_ = RTMSG.unpack_from(message.payload)
         parts = parse_attrs(message.payload[RTMSG.size :])
-        card = names.get(int.from_bytes(parts.get(RTA_OIF, b""), sys.byteorder), "*")
-        if table == RT_TABLE_MAIN and protocol != RTPROT_PODS and card != "lo" and not card.startswith("knarr"):
+        interface = names.get(int.from_bytes(parts.get(RTA_OIF, b""), sys.byteorder), "*")
+        if (
+            table == RT_TABLE_MAIN
+            and protocol != RTPROT_PODS
+            and interface != "lo"
+            and not interface.startswith("knarr")
+        ):
             gateway = IPv4Address(parts[RTA_GATEWAY]) if RTA_GATEWAY in parts else None
-            foreign.append(Route(IPv4Network((parts.get(RTA_DST, 0), length)), card, gateway))
-    return foreign
+            other_routes.append(Route(IPv4Network((parts.get(RTA_DST, 0), length)), interface, gateway))
+    return other_routes
 
 
 def source_for(host: str) -> str:
-    """The address from which this machine reaches ``host``, by its routing table; 127.0.0.1 without a route."""
+    """The source address that this host's routing table selects for ``host``; 127.0.0.1 without a route."""
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
         try:
             probe.connect((host, 9))  # a datagram socket's connect sends nothing
@@ -71,7 +76,7 @@ def source_for(host: str) -> str:
 
 
 def is_local(address: str) -> bool:
-    """Whether this machine has ``address``."""
+    """Whether this host has ``address``."""
     family = socket.AF_INET6 if ip_address(address).version == 6 else socket.AF_INET
     with socket.socket(family, socket.SOCK_DGRAM) as probe:
         try:
@@ -81,33 +86,33 @@ def is_local(address: str) -> bool:
     return True
 
 
-def reachable(places: Iterable[str]) -> list[str]:
-    """Those of ``places``, each HOST:PORT, that accept a TCP connection. All are tried at the same time."""
+def reachable(endpoints: Iterable[str]) -> list[str]:
+    """Those of ``endpoints``, each HOST:PORT, that accept a TCP connection. All are tried at the same time."""
     from concurrent.futures import ThreadPoolExecutor
 
-    def accepts(place: str) -> bool:
-        host, _, port = place.rpartition(":")
+    def accepts(endpoint: str) -> bool:
+        host, _, port = endpoint.rpartition(":")
         try:
             socket.create_connection((host.strip("[]"), int(port)), CONNECT_S).close()
         except OSError:
             return False
         return True
 
-    places = list(places)
-    with ThreadPoolExecutor(max(len(places), 1)) as pool:
-        return [place for place, is_open in zip(places, pool.map(accepts, places), strict=True) if is_open]
+    endpoints = list(endpoints)
+    with ThreadPoolExecutor(max(len(endpoints), 1)) as pool:
+        return [endpoint for endpoint, is_open in zip(endpoints, pool.map(accepts, endpoints), strict=True) if is_open]
 
 
 def objection(lan: IPv4Network, own: Iterable[IPv4Interface], taken: Mapping[IPv4Address, str]) -> str:
     """Why services cannot have the addresses of ``lan``; empty if they can. Pure.
 
-    ``own``: the addresses of this machine. ``taken``: further addresses, each with its owner.
+    ``own``: the addresses of this host. ``taken``: other addresses, each with its owner.
     """
     networks = {address.network: None for address in own}
-    for address, owner in {**{address.ip: "this machine" for address in own}, **taken}.items():
+    for address, owner in {**{address.ip: "this host" for address in own}, **taken}.items():
         if address in lan:
-            return f"contains {address}, the address of {owner}: choose a smaller range, which nobody else uses"
+            return f"contains {address}, the address of {owner}: choose a smaller range of unused addresses"
     if not any(lan.subnet_of(network) for network in networks):
         choice = " or ".join(map(str, networks)) or "its network, once it has one"
-        return f"is on no network of this machine: choose free addresses of {choice}"
+        return f"is not on any network of this host: choose free addresses of {choice}"
     return ""

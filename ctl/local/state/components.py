@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from knarr.rpc.tls import TLS
 
 SERVING = "kubelet-server"
-"""The certificate with which the kubelet of a joined machine answers. Kubernetes signs it apart from the client's."""
+"""The serving certificate of a joined host's kubelet. Kubernetes signs it separately from the client certificate."""
 
 POD_LOGS = "/var/log/pods"
 """The directory for logs of the default cluster's pods: Kubernetes' own, where log collectors look."""
@@ -29,7 +29,7 @@ class Probe(Enum):
 
     GRPC_TLS = "gRPC health over mutual TLS"
     GRPC = "gRPC health in plaintext"
-    HTTP = "GET /v2/ answers 200"
+    HTTP = "GET /v2/ returns 200"
 
 
 @dataclass(frozen=True)
@@ -45,10 +45,10 @@ class Component:
 
 
 def components(layout: Layout, settings: Settings) -> list[Component]:
-    """Every component of this machine, in start order."""
-    everyone = nodes(settings)
+    """Every component of this host, in start order."""
+    all_nodes = nodes(settings)
     if settings.joined:
-        agents = [kubelet(layout, settings, node) for node in everyone]
+        agents = [kubelet(layout, settings, node) for node in all_nodes]
         proxies = [proxy(layout, settings)] if settings.proxy else []
         return [*_runtimes(layout, settings), *proxies, *agents]
     return [
@@ -59,7 +59,7 @@ def components(layout: Layout, settings: Settings) -> list[Component]:
         scheduler(layout, settings),
         controllers(layout, settings),
         *([proxy(layout, settings)] if settings.has_node else []),
-        *(kubelet(layout, settings, node) for node in everyone if settings.has_node),
+        *(kubelet(layout, settings, node) for node in all_nodes if settings.has_node),
         *([hollow(layout, settings)] if settings.hollow else []),
     ]
 
@@ -143,7 +143,7 @@ def apiserver(layout: Layout, settings: Settings) -> Component:
 
 
 def audit_policy_file(layout: Layout, settings: Settings) -> Path:
-    """Where the API server reads the stored policy. Another policy has another name, and so is another flag."""
+    """Where the API server reads the stored policy. The name depends on the content, so a change changes the flag."""
     return layout.run / f"audit-policy-{zlib.crc32(settings.audit_policy.encode()):08x}.yaml"
 
 
@@ -207,7 +207,7 @@ def kubelet(layout: Layout, settings: Settings, node: Node) -> Component:
 
 
 def hollow(layout: Layout, settings: Settings) -> Component:
-    """Nodes without containers. They renew their leases twice in the time after which they would count as lost."""
+    """Nodes without containers. They renew their leases twice per node monitor grace period."""
     address = settings.address("hollow")
     argv = _module("control", "hollow") + _client_flags(layout, settings, "hollow")
     argv += [f"--nodes={settings.hollow}", f"--lease-seconds={settings.node_grace_s / 2:g}", f"--listen={address}"]
@@ -215,7 +215,7 @@ def hollow(layout: Layout, settings: Settings) -> Component:
 
 
 def runtime(layout: Layout, settings: Settings, node: Node) -> Component:
-    """The runtime of one node. If that has another one, this is for ``ctl image`` and ``ctl container``."""
+    """The runtime of one node. With an external runtime, this one serves ``ctl image`` and ``ctl container``."""
     files, pod_cidr = node.files(layout), node.pod_cidr
     if settings.runtime:
         pod_cidr = settings.pod_cidr if settings.began_here else settings.pod_cidr.replace(".0.0/24", ".254.0/24")
@@ -260,7 +260,7 @@ def proxy(layout: Layout, settings: Settings) -> Component:
     ]
     if settings.lan:
         argv.append(f"--lan-cidr={settings.lan}")
-    elif not settings.port_offset:  # the ports are the machine's: further clusters on it leave them alone
+    elif not settings.port_offset:  # the ports belong to the host: additional clusters leave them alone
         argv.append("--ingress-host-ports")
     if not settings.kernel_path:
         argv.append("--no-kernel-path")

@@ -32,5 +32,5 @@ def write_encryption(path: Path, is_on: bool) -> None:
 
 def _keys(config: Any) -> list[dict[str, str]]:
     providers = config["resources"][0]["providers"]
-    keys: list[dict[str, str]] = next(each["aescbc"]["keys"] for each in providers if "aescbc" in each)
+    keys: list[dict[str, str]] = next(provider["aescbc"]["keys"] for provider in providers if "aescbc" in provider)
     return keys

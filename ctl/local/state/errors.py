@@ -6,7 +6,7 @@ LabError
   AddressTaken       another process listens on the address of a component
   NetworkTaken       another cluster has this one's network
   ComponentFailed    a component did not become healthy; its log's last lines are in the text
-  Leftovers          something of the cluster is still in the kernel after everything was stopped
+  Leftovers          resources of the cluster are still in the kernel after everything was stopped
 """
 
 import errno
@@ -41,7 +41,7 @@ class NotWritable(LabError):
 
 
 class AddressTaken(LabError):
-    """``component`` cannot listen on ``address``; ``holder`` names who does, when that can be seen.
+    """``component`` cannot listen on ``address``; ``holder`` is the process that does, if it is visible.
 
     ``remedy`` is a command that starts the cluster on other ports.
     """
@@ -53,7 +53,7 @@ class AddressTaken(LabError):
         by = f" by {holder}" if holder else ""
         super().__init__(
             f"{component} cannot listen on {address}: the port is taken{by}; "
-            f"stop that, or shift every port with '{remedy}'"
+            f"stop that process, or shift every port with '{remedy}'"
         )
 
     @property
@@ -67,21 +67,21 @@ class NetworkTaken(LabError):
 
     def __init__(self, bridge: str, root: str) -> None:
         super().__init__(
-            f"the network of this cluster ({bridge}) was given to another while it was down, the one in "
-            f"{root.removesuffix('/cri')}: take that down first, with 'ctl --state-dir DIR down'"
+            f"the network of this cluster ({bridge}) was taken by another while it was down, the one in "
+            f"{root.removesuffix('/cri')}: stop that cluster first, with 'ctl --state-dir DIR down'"
         )
 
 
 class ComponentFailed(LabError):
-    """``component`` ended, or was not healthy in time."""
+    """``component`` exited, or was not healthy in time."""
 
-    def __init__(self, component: str, what: str, log: Path, tail: Sequence[str]) -> None:
+    def __init__(self, component: str, reason: str, log: Path, tail: Sequence[str]) -> None:
         lines = "".join(f"\n  | {line}" for line in tail)
-        super().__init__(f"{component} {what}; the whole log is {log}, its last lines:{lines or ' (it is empty)'}")
+        super().__init__(f"{component} {reason}; the full log is {log}, its last lines:{lines or ' (it is empty)'}")
 
 
 class Leftovers(LabError):
-    """The things that are still there after ``ctl down``."""
+    """Resources that remain after ``ctl down``."""
 
-    def __init__(self, things: Sequence[str]) -> None:
-        super().__init__("these are left behind:" + "".join(f"\n  {thing}" for thing in things))
+    def __init__(self, resources: Sequence[str]) -> None:
+        super().__init__("these resources were left behind:" + "".join(f"\n  {resource}" for resource in resources))

@@ -7,7 +7,7 @@ X/registries.toml  registries of the node runtime      X/registry/  the local re
 X/pki/           CA, certificates, keys                X/kubelet/   pods' volumes and logs
 X/logs/          one file per component                X/run/       sockets, pid files, mounts
 X/containers/    logs of containers without a pod      X/volumes/   their volumes
-X/nodes/NAME/    the same for each further node        X/backups/   the last backups
+X/nodes/NAME/    the same for each additional node     X/backups/   the last backups
 """
 
 import os
@@ -23,10 +23,10 @@ if TYPE_CHECKING:
 DEFAULT_STATE_DIR = Path(defaults.STATE_DIR)
 DEFAULT_RUN_DIR = Path(defaults.RUN_DIR)
 PEER, STORE_CLIENT, STORE_CA = "store-peer", "store-client", "store-ca"
-"""The certificates of this machine's member of the store and of its clients, and their CA. The store has a CA of its
+"""The certificates of this host's member of the store and of its clients, and their CA. The store has a CA of its
 own, because it gives every client all data, and nodes and users have certificates of the cluster's CA."""
 ETCD, ETCD_CA = "etcd", "etcd-ca"
-"""The certificate for an etcd cluster that exists already, and the CA that signed its own."""
+"""The client certificate for an external etcd cluster, and the CA that signed etcd's certificates."""
 
 
 @dataclass(frozen=True)
@@ -44,7 +44,7 @@ class Layout:
     def run(self) -> Path:
         """The directory of files that a reboot may remove: for the default cluster /run/knarr or
         $XDG_RUNTIME_DIR/knarr, else in the state directory."""
-        if self.state_dir == Path(defaults.ROOT_STATE_DIR):  # also for a user who looks at root's cluster
+        if self.state_dir == Path(defaults.ROOT_STATE_DIR):  # also for a user who inspects root's cluster
             return Path(defaults.ROOT_RUN_DIR)
         return DEFAULT_RUN_DIR if self.is_default else self.state_dir / "run"
 
@@ -70,12 +70,12 @@ class Layout:
 
     @property
     def lan(self) -> Path:
-        """The cluster's range for load balancers, once somebody has changed it. The kubelet writes it."""
+        """The cluster's range for load balancers, once it has been changed. The kubelet writes it."""
         return self.state_dir / "load-balancer-range"
 
     @property
     def environment(self) -> Path:
-        """Environment variables of the components when the machine boots."""
+        """Environment variables of the components when the host boots."""
         return self.state_dir / "environment.json"
 
     @property
@@ -90,7 +90,7 @@ class Layout:
 
     @property
     def rootless(self) -> Path:
-        """The record of the namespaces of a cluster without root."""
+        """The record of the namespaces of a rootless cluster."""
         return self.state_dir / "rootless.json"
 
     @property
@@ -115,7 +115,7 @@ class Layout:
 
     @property
     def wireguard_key(self) -> Path:
-        """The key with which this machine encrypts traffic to the pods on others."""
+        """The key with which this host encrypts traffic to the pods on others."""
         return self.pki / "wireguard.key"
 
     @property
@@ -186,7 +186,7 @@ class Layout:
 
     @property
     def foreign_socket(self) -> Path:
-        """A link to the CRI socket of the node, if its runtime is not ours."""
+        """A link to the CRI socket of the node, if it uses an external runtime."""
         return self.run / "node.sock"
 
     @property

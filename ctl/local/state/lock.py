@@ -19,21 +19,21 @@ from knarr.files import make_directory
 from knarr.linux import locks
 
 REMINDER_S = 25.0
-"""After how long a command says what it waits for."""
+"""The delay after which a command reports what it is waiting for."""
 
 
 def claim(name: str) -> socket.socket | None:
-    """Reserve a name until the returned socket is closed or this process ends. Returns None if another process has it.
+    """Reserve a name until the returned socket is closed or this process exits. Returns None if another process has it.
 
     This uses an abstract socket. Like bridges and ports it belongs to a network namespace, and it leaves no file.
     """
-    mine = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
+    reservation = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
     try:
-        mine.bind(f"\0knarr {name}")
+        reservation.bind(f"\0knarr {name}")
     except OSError:
-        mine.close()
+        reservation.close()
         return None
-    return mine
+    return reservation
 
 
 def claim_network(name: str) -> BinaryIO | socket.socket | None:

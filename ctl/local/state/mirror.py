@@ -32,7 +32,7 @@ def url_of(mirror: str) -> str:
 
 
 def flags(layout: Layout, settings: Settings) -> list[str]:
-    """The flags of the local registry for this."""
+    """The local registry's flags for mirroring."""
     if not settings.mirror:
         return []
     return [f"--mirror={url_of(settings.mirror)}", f"--registries={layout.registries}"]
@@ -41,16 +41,16 @@ def flags(layout: Layout, settings: Settings) -> list[str]:
 def write_registries(layout: Layout, settings: Settings) -> None:
     """Write the runtime's registries file. If a user has edited it, only check that it names the mirror.
 
-    Raises LabError, which says what to add to the file, and OSError.
+    Raises OSError, and LabError with the text to add to the file.
     """
     name, local = name_of(settings.mirror), f"http://{settings.address('registry')}"
     table = f'["{name}"]\nmirrors = ["{local}"]\n'
     if not layout.registries.exists() or layout.registries.read_bytes() == TEMPLATE.encode():
         if settings.mirror or not layout.registries.exists():
             text = f"{TEMPLATE}\n{table}" if settings.mirror else TEMPLATE
-            replace_file(layout.registries, text, 0o600)  # people write passwords into it
+            replace_file(layout.registries, text, 0o600)  # users may add passwords to it
     elif settings.mirror and local not in _mirrors(layout, name):
-        raise LabError(f"{layout.registries} sends nothing to the mirror of {name}: add to it\n{table}")
+        raise LabError(f"{layout.registries} does not configure the mirror of {name}: add this to it\n{table}")
 
 
 def _mirrors(layout: Layout, name: str) -> list[str]:
@@ -63,5 +63,5 @@ def _mirrors(layout: Layout, name: str) -> list[str]:
         table = body.get(name) or reduce(lambda inner, part: inner.get(part, {}), name.split("."), body)
         mirrors = table.get("mirrors", [])
     except (ValueError, AttributeError) as err:
-        raise LabError(f"{layout.registries} is no registries file: {err}") from err
+        raise LabError(f"{layout.registries} is not a valid registries file: {err}") from err
     return [str(url).rstrip("/") for url in mirrors] if isinstance(mirrors, list) else []

@@ -1,6 +1,6 @@
-"""The nodes of a local cluster, all on this machine. Each has its own runtime, kubelet, bridge and address. Pure.
+"""The nodes of a local cluster, all on this host. Each has its own runtime, kubelet, bridge and address. Pure.
 
-The first node has the name, the address and the host network of the machine. Each other node has a host network of its
+The first node has the name, the address and the network of the host. Each other node has a host network of its
 own (``cri_runtime/network/hostnet.py``) with the last address of its pod CIDR, and its files are in ``X/nodes/NAME``.
 The kernel routes between the bridges, and one proxy serves all nodes.
 """
@@ -14,7 +14,7 @@ from ctl.local.state.settings import Settings
 @dataclass(frozen=True)
 class Node:
     """``mark`` is the suffix in the names of a node's components, certificates and devices; empty for the first
-    node. ``pod_cidr`` is empty if the control plane on another machine chooses it."""
+    node. ``pod_cidr`` is empty if the control plane on another host chooses it."""
 
     name: str
     ip: str
@@ -48,10 +48,10 @@ def nodes(settings: Settings) -> list[Node]:
     cidr = settings.far_cidr if settings.runtime else settings.pod_cidr
     cidr = cidr if settings.began_here and not settings.restored else ""
     first = Node(settings.node_name, settings.node_ip, "", settings.bridge, cidr)
-    return [first, *(_further(settings, number) for number in range(2, settings.nodes + 1))]
+    return [first, *(_additional_node(settings, number) for number in range(2, settings.nodes + 1))]
 
 
-def _further(settings: Settings, number: int) -> Node:
+def _additional_node(settings: Settings, number: int) -> Node:
     name, mark = f"{settings.node_name}-{number}", f"-{number}"
     network = settings.pod_cidr.removesuffix(".0.0/24")
     return Node(

@@ -1,7 +1,7 @@
 """What users must know after an upgrade. docs/upgrading.md has a section with the title of each note.
 
-The state directory records the titles that it is past: those of the version that created it, and those that were
-printed or did not apply. So each note appears once, on the hosts that it concerns.
+The state directory records the titles that are no longer due: those of the version that created it, and those that
+were printed or did not apply. So each note appears once, on the hosts that it concerns, and titles must not change.
 """
 
 from collections.abc import Callable, Iterator
@@ -114,7 +114,7 @@ NOTES = (
     Note(
         "Additional nodes have their own host network",
         _has_additional_nodes,
-        "their host ports and hostNetwork pods no longer answer on localhost: use the node's new address, which "
+        "their host ports and hostNetwork pods are no longer reachable on localhost: use the node's new address, which "
         "'ctl get nodes -o wide' shows",
     ),
     Note(

@@ -1,4 +1,4 @@
-"""How a field of ``Settings`` declares its flag and who else gets its value, and the types of such flags."""
+"""Declares the flag of a ``Settings`` field and where its value is propagated, and parses the values of such flags."""
 
 from dataclasses import field
 from pathlib import Path
@@ -8,7 +8,7 @@ from urllib.parse import urlsplit
 from knarr.units import duration_s, parse_size
 
 NODES, PLANES, BACKUPS = "nodes", "control planes", "backups"
-"""The receivers of a setting: every machine that joins, a control plane that joins, and a restored cluster."""
+"""The receivers of a setting: every host that joins, a control plane that joins, and a restored cluster."""
 
 SIZE_MIN = 64 << 10
 """The smallest size limit of a log. A smaller log would be rotated all the time."""
@@ -48,7 +48,7 @@ def log_size(text: str) -> int:
     except ValueError:
         size = 0
     if size < SIZE_MIN:
-        raise ValueError(f"{text!r} is no size of {SIZE_MIN >> 10}Ki or more, such as 10Mi")
+        raise ValueError(f"{text!r} is not a size of {SIZE_MIN >> 10}Ki or more, such as 10Mi")
     return size
 
 
@@ -64,19 +64,20 @@ def endpoints(text: str) -> str:
     for word in filter(None, (word.strip() for word in text.split(","))):
         url = urlsplit(word)
         if url.scheme not in ("http", "https") or not url.hostname or url.path not in ("", "/"):
-            raise ValueError(f"{word!r} is no URL of an etcd member, such as https://198.18.0.10:{ETCD_PORT}")
+            raise ValueError(f"{word!r} is not a URL of an etcd member, such as https://198.18.0.10:{ETCD_PORT}")
         host = f"[{url.hostname}]" if ":" in url.hostname else url.hostname
         urls.append(f"{url.scheme}://{host}:{url.port or ETCD_PORT}")
     if len({url.partition(":")[0] for url in urls}) != 1:
-        raise ValueError("name one URL or more, all with https:// or all with http://")
+        raise ValueError("specify one or more URLs, all with https:// or all with http://")
     return ",".join(dict.fromkeys(urls))
 
 
 def key_prefix(text: str) -> str:
-    """A prefix of keys. Raises ValueError for one below which others may have keys of the same names."""
+    """A key prefix. Raises ValueError for one that could collide with the keys of other applications."""
     if text and (not text.startswith("/") or text.endswith("/") or f"{text}/".startswith(KUBERNETES)):
         raise ValueError(
-            f"{text!r} is no prefix such as /knarr: it begins with a slash, ends without, and is not {KUBERNETES[:-1]}"
+            f"{text!r} is not a valid prefix such as /knarr: it must start with a slash, not end with one, and "
+            f"not be {KUBERNETES[:-1]}"
         )
     return text
 

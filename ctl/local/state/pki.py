@@ -2,7 +2,7 @@
 
 The API server's authorization uses CN as the user and O as the group. Keys are ECDSA P-256, files have mode 0600.
 ``ensure_pki`` may run at every start: it keeps certificates with the same CA and names that are valid now and do not
-expire soon. A CA keeps its key for good: its certificate is reissued with a longer validity, so that everything it has
+expire soon. A CA never changes its key: its certificate is reissued with a longer validity, so that everything it has
 signed, and every copy of the previous certificate, stays valid.
 """
 
@@ -46,28 +46,28 @@ class Identity:
 
 def identities(settings: Settings) -> list[Identity]:
     """The identities that the cluster's CA signs: those of the admin and of all components but the store."""
-    here = ("localhost", "127.0.0.1")
+    loopback = ("localhost", "127.0.0.1")
     names = ("kubernetes", "kubernetes.default", "kubernetes.default.svc", "kubernetes.default.svc.cluster.local")
-    api = tuple(dict.fromkeys((*here, *names, settings.kubernetes, settings.node_ip)))
+    api = tuple(dict.fromkeys((*loopback, *names, settings.kubernetes, settings.node_ip)))
     return [
         Identity("admin", "kubernetes-admin", "system:masters"),
         Identity("apiserver", "kube-apiserver", server=True, hosts=api),
         Identity("apiserver-client", "kube-apiserver", "system:masters"),
-        Identity("scheduler", "system:kube-scheduler", server=True, hosts=here),
-        Identity("controllers", "system:kube-controller-manager", server=True, hosts=here),
-        *(_kubelet(node, here) for node in nodes(settings)),
-        Identity("proxy", "system:kube-proxy", server=True, hosts=here),
+        Identity("scheduler", "system:kube-scheduler", server=True, hosts=loopback),
+        Identity("controllers", "system:kube-controller-manager", server=True, hosts=loopback),
+        *(_kubelet(node, loopback) for node in nodes(settings)),
+        Identity("proxy", "system:kube-proxy", server=True, hosts=loopback),
         *([Identity("hollow", "system:hollow-nodes", "system:nodes")] if settings.hollow else []),
     ]
 
 
-def _of_store(settings: Settings) -> list[Identity]:
+def _store_identities(settings: Settings) -> list[Identity]:
     hosts = tuple(dict.fromkeys(("localhost", "127.0.0.1", settings.node_ip)))
     return [Identity(PEER, "knarr-store", server=True, hosts=hosts), Identity(STORE_CLIENT, "knarr-store-client")]
 
 
-def _kubelet(node: Node, here: Sequence[str]) -> Identity:
-    hosts = tuple(dict.fromkeys((node.name, node.ip, node.listen_ip, *here)))
+def _kubelet(node: Node, loopback: Sequence[str]) -> Identity:
+    hosts = tuple(dict.fromkeys((node.name, node.ip, node.listen_ip, *loopback)))
     return Identity(node.kubelet, f"system:node:{node.name}", "system:nodes", server=True, hosts=hosts)
 
 
@@ -85,12 +85,12 @@ def ensure_pki(directory: Path, settings: Settings, now: datetime | None = None)
     now = now or datetime.now(UTC)
     directory.mkdir(mode=0o700, parents=True, exist_ok=True)
     ca = _ensure_ca(directory, now)
-    wanted = [(identity, ca) for identity in identities(settings)]
+    required = [(identity, ca) for identity in identities(settings)]
     if not settings.store:
         store_ca = _ensure_ca(directory, now, STORE_CA)
-        wanted += [(identity, store_ca) for identity in _of_store(settings)]
-    for identity, authority in wanted:
-        if not _is_good(directory, identity, authority, now):
+        required += [(identity, store_ca) for identity in _store_identities(settings)]
+    for identity, authority in required:
+        if not _is_valid(directory, identity, authority, now):
             _issue(directory, identity, authority, now)
 
 
@@ -116,23 +116,23 @@ def renew_users(directory: Path, is_revoked: Callable[[str, float], bool]) -> No
         subject = {attribute.oid: str(attribute.value) for attribute in cert.subject}
         identity = Identity(path.stem, subject[NameOID.COMMON_NAME], subject.get(NameOID.ORGANIZATION_NAME, ""))
         valid_from_s = cert.not_valid_before_utc.timestamp() if cert.not_valid_before_utc <= now else 0.0
-        if not _is_good(directory, identity, ca, now) and not is_revoked(identity.user, valid_from_s):
+        if not _is_valid(directory, identity, ca, now) and not is_revoked(identity.user, valid_from_s):
             _issue(directory, identity, ca, now)
 
 
 def ensure_docker_pki(directory: Path, settings: Settings) -> None:
     """Make sure that ``directory`` has the certificates of the engine's TCP port. Raises OSError.
 
-    They have a CA of their own, because each client has root's rights. ``client/`` has a client's files under Docker's
+    They have their own CA, because each client has root privileges. ``client/`` has a client's files under Docker's
     names.
     """
     now = datetime.now(UTC)
     (directory / "client").mkdir(parents=True, exist_ok=True)
     directory.chmod(0o700)
-    ca, asked = _ensure_ca(directory, now), settings.docker_tcp.rpartition(":")[0].strip("[]")
-    hosts = tuple(dict.fromkeys(("localhost", "127.0.0.1", settings.node_name, settings.node_ip, asked)))
+    ca, listen_host = _ensure_ca(directory, now), settings.docker_tcp.rpartition(":")[0].strip("[]")
+    hosts = tuple(dict.fromkeys(("localhost", "127.0.0.1", settings.node_name, settings.node_ip, listen_host)))
     for identity in (Identity("server", "knarr-engine", server=True, hosts=hosts), Identity("client", "knarr-user")):
-        if not _is_good(directory, identity, ca, now):
+        if not _is_valid(directory, identity, ca, now):
             _issue(directory, identity, ca, now)
     for name, source in (("ca", "ca.crt"), ("cert", "client.crt"), ("key", "client.key")):
         copy, content = directory / "client" / f"{name}.pem", (directory / source).read_bytes()
@@ -171,8 +171,8 @@ def issue_user(directory: Path, name: str, user: str, group: str) -> None:
 
 
 def make_pair(directory: Path, name: str) -> None:
-    """Write a certificate that nobody else has signed, and its key. Raises OSError."""
-    _make_ca(directory, datetime.now(UTC), name)
+    """Write a self-signed certificate and its key. Raises OSError."""
+    _create_ca(directory, datetime.now(UTC), name)
 
 
 def _read_ca(directory: Path, name: str) -> Authority | None:
@@ -192,7 +192,7 @@ def _require_ca(directory: Path, name: str) -> Authority:
 
 def _ensure_ca(directory: Path, now: datetime, name: str = "ca") -> Authority:
     if (ca := _read_ca(directory, name)) is None:
-        return _make_ca(directory, now, name)
+        return _create_ca(directory, now, name)
     end = ca.cert.not_valid_after_utc
     if ca.cert.not_valid_before_utc <= now - SKEW and end > now + LEAF_LIFE + RENEW_BEFORE:
         return ca
@@ -201,7 +201,7 @@ def _ensure_ca(directory: Path, now: datetime, name: str = "ca") -> Authority:
     return Authority(cert, ca.key)
 
 
-def _make_ca(directory: Path, now: datetime, file: str) -> Authority:
+def _create_ca(directory: Path, now: datetime, file: str) -> Authority:
     key = ec.generate_private_key(ec.SECP256R1())
     cert = _sign_ca(x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, f"knarr-{file}")]), key, now + CA_LIFE)
     _write_pair(directory, file, cert, key, durable=True)
@@ -273,7 +273,7 @@ def _general_name(host: str) -> x509.GeneralName:
         return x509.DNSName(host)
 
 
-def _is_good(directory: Path, identity: Identity, ca: Authority, now: datetime) -> bool:
+def _is_valid(directory: Path, identity: Identity, ca: Authority, now: datetime) -> bool:
     """Whether certificate and key on disk are still valid for the identity."""
     try:
         cert = x509.load_pem_x509_certificate((directory / f"{identity.name}.crt").read_bytes())

@@ -1,4 +1,4 @@
-"""Records which cluster of this machine uses which network. A stopped cluster keeps its network, because its services
+"""Records which cluster of this host uses which network. A stopped cluster keeps its network, because its services
 and certificates have addresses in it.
 
 Each bridge has a symbolic link to the settings of its cluster. A reboot removes the links.

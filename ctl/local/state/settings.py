@@ -53,69 +53,69 @@ PORTS = {
 """The port of each listener, without the offset."""
 
 NODES_MAX = 50
-"""The largest number of nodes on one machine."""
+"""The largest number of nodes on one host."""
 HOLLOW_MAX = 1000
 """The largest number of hollow nodes."""
 
 GRACE_S_MIN = 15.0
-"""The shortest time after which a silent node may count as lost. With less, healthy nodes would count as lost, too."""
+"""The minimum node monitor grace period. With less, healthy nodes would also count as lost."""
 
 NETWORKS = 10
 """The largest number of clusters that run at the same time, each with its own networks."""
 
 
 def own_address(text: str) -> str:
-    """An address of this machine, as a user writes it. Raises ValueError."""
+    """Validate that ``text`` is an address of this host. Raises ValueError."""
     if not is_local(str(ip_address(text))):
-        raise ValueError(f"{text} is no address of this machine: 'ip address' shows those that it has")
+        raise ValueError(f"{text} is not an address of this host: 'ip address' lists its addresses")
     return text
 
 
 @dataclass(frozen=True)
 class Settings:
-    """All settings of this machine. Those with a flag come first, in the order of ``ctl up --help``.
+    """All settings of this host. Those with a flag come first, in the order of ``ctl up --help``.
 
     ``ctl up`` refuses a change that gives a running component other flags, and asks for ``ctl down``.
     """
 
     node_name: str = setting(
-        MISSING, "--node-name", "Name of the node; default this host's.", metavar="NAME", to=(BACKUPS,)
+        MISSING, "--node-name", "Name of the node; default: the host name.", metavar="NAME", to=(BACKUPS,)
     )
     node_ip: str = setting(
-        MISSING, "--node-ip", "Address of this machine for other machines; default that of its default route.",
+        MISSING, "--node-ip", "Address at which other hosts reach this one; default: that of its default route.",
         type=own_address, metavar="ADDRESS",
     )  # fmt: skip
     port_offset: int = setting(
-        0, "--port-offset", "Add N to every port, for a second cluster on this machine.", type=int, metavar="N"
+        0, "--port-offset", "Add N to every port, for a second cluster on this host.", type=int, metavar="N"
     )
     network: int = setting(
         0, "--network", "Use the Nth set of address ranges; default the first free one.",
         type=int, metavar="N", to=(NODES, BACKUPS),
     )  # fmt: skip
     nodes: int = setting(
-        1, "--nodes", "Number of nodes, all on this machine; default 1.", type=int, metavar="N", to=(BACKUPS,)
+        1, "--nodes", "Number of nodes, all on this host; default 1.", type=int, metavar="N", to=(BACKUPS,)
     )
     hollow: int = setting(
         0, "--hollow",
-        "Number of further nodes that run no containers, for tests of schedulers and operators; default none.",
+        "Number of additional nodes that run no containers, for tests of schedulers and operators; default none.",
         type=int, metavar="N",
     )  # fmt: skip
     lan: str = setting(
         "", "--load-balancer-range",
-        "Free addresses of this network for services of type LoadBalancer, so that all machines in it reach them.",
+        "Free addresses of this network for services of type LoadBalancer, so that all hosts in it can reach them.",
         metavar="CIDR", to=(NODES, BACKUPS),
     )  # fmt: skip
     wireguard: bool = setting(
         False, "--encrypt/--no-encrypt",
-        "Encrypt traffic between pods on different machines, with WireGuard (default not).", to=(NODES, BACKUPS),
+        "Encrypt traffic between pods on different hosts, with WireGuard (default off).", to=(NODES, BACKUPS),
     )  # fmt: skip
     kernel_path: bool = setting(
         True, "--kernel-path/--no-kernel-path",
-        "Let the kernel balance pods' connections to services: the called pods see their addresses (default).",
+        "Balance pods' connections to services in the kernel, which preserves source addresses (default).",
         to=(NODES, BACKUPS),
     )  # fmt: skip
     node_grace_s: float = setting(
-        40.0, "--node-monitor-grace-period", "How long a node may be silent before it counts as lost; default 40s.",
+        40.0, "--node-monitor-grace-period", "How long a node may be unresponsive before it is lost; default 40s.",
         type=parse_duration, metavar="TIME", to=(PLANES, BACKUPS),
     )  # fmt: skip
     mirror: str = setting(
@@ -123,11 +123,11 @@ class Settings:
         metavar="REGISTRY", to=(BACKUPS,),
     )  # fmt: skip
     pushes: str = setting(
-        "root", "--registry-pushes", "Which users of this machine may push to the local registry; default root.",
+        "root", "--registry-pushes", "Which users of this host may push to the local registry; default root.",
         type=cli.choice("root", "everybody", "nobody"),
     )  # fmt: skip
     docker_tcp: str = setting(
-        "", "--docker-tcp", "Also serve Docker's API at this address, to clients with its certificate; default not.",
+        "", "--docker-tcp", "Also serve Docker's API at this address, to clients with its certificate; default off.",
         type=host_and_port, metavar="HOST:PORT",
     )  # fmt: skip
     docker_log_bytes_max: int | None = setting(
@@ -148,17 +148,17 @@ class Settings:
         False, "--rest/--no-rest", "Serve Kubernetes' HTTP API, for kubectl and pods (default).", to=(BACKUPS,)
     )
     encrypt: bool | None = setting(
-        None, "--encrypt-secrets/--no-encrypt-secrets", "Encrypt secrets in the store (default not).",
+        None, "--encrypt-secrets/--no-encrypt-secrets", "Encrypt secrets in the store (default off).",
         to=(PLANES, BACKUPS),
     )  # fmt: skip
     """False: the apiserver no longer encrypts, but it still decrypts."""
     store: str = setting(
         "", "--store-endpoints",
-        "Keep all objects in this etcd cluster, which runs already; default is a store of our own.",
+        "Keep all objects in this existing etcd cluster, instead of the built-in store.",
         type=endpoints, metavar="URL,...", to=(PLANES,),
     )  # fmt: skip
     store_prefix: str = setting(
-        "", "--store-prefix", "Put this before the names of all keys, such as /knarr, if others use that etcd, too.",
+        "", "--store-prefix", "Prefix for all keys, such as /knarr, if that etcd is shared with other applications.",
         type=key_prefix, metavar="PREFIX", to=(PLANES,),
     )  # fmt: skip
     restart: bool = setting(True, "--restart/--no-restart", "Restart components that exit (default).")
@@ -175,7 +175,7 @@ class Settings:
         type=age, metavar="TIME",
     )  # fmt: skip
     audit: bool = setting(
-        False, "--audit-log/--no-audit-log", "Record requests to the API in logs/audit.log (default not).",
+        False, "--audit-log/--no-audit-log", "Record requests to the API in logs/audit.log (default off).",
         to=(PLANES, BACKUPS),
     )  # fmt: skip
     audit_policy: str = setting(
@@ -185,37 +185,37 @@ class Settings:
     """The policy itself, not the name of its file."""
 
     card: str = ""
-    """The network card with ``node_ip``. When the machine loses that address, it takes the card's next one."""
+    """The network interface with ``node_ip``. When the host loses that address, it takes the interface's next one."""
     moved_from: str = ""
-    """The former addresses of this machine, comma-separated, until all other machines know the new one."""
+    """The former addresses of this host, comma-separated, until all other hosts know the new one."""
     rest_step: int = 0
     api_step: int = 0
     """The number that is added to the ports of the HTTP API and of the gRPC API, if a cluster whose offset differs by
-    1,000 has the usual one. The store's peer port moves with the gRPC API's: other machines compute one from the
+    1,000 has the usual one. The store's peer port moves with the gRPC API's: other hosts compute one from the
     other."""
     rest_postponed: bool = False
     """Whether the HTTP API is off only because its port was taken, so that the next start tries again."""
     tokens: bool = setting(False, to=(BACKUPS,))
-    """Whether service accounts get tokens. This is on from the first use of ``rest``, also if ``rest`` is turned off
+    """Whether service accounts get tokens. This is on from the first use of ``rest``, even if ``rest`` is turned off
     later: pods from that time need tokens to start again."""
     joined: str = ""
-    """The API server of the cluster on another machine that this one has joined; empty if it has its own. A URL if the
-    cluster is not one of knarr, but has only Kubernetes' HTTP API."""
+    """The API server of the cluster that this host has joined; empty if it has its own. A URL if it is not a knarr
+    cluster, and has only Kubernetes' HTTP API."""
     pods: str = ""
     services: str = ""
     dns: str = ""
     """The ranges of pods and services, and the DNS, of such a cluster. Without them ``network`` decides."""
     proxy: bool = True
-    """Whether this machine has a proxy. Such a cluster may run its own on each node."""
+    """Whether this host has a proxy. Such a cluster may run its own on each node."""
     members: str = ""
-    """The control planes when this machine met the others, as NAME=URL,... with the URLs of their members of the store;
+    """The control planes when this host joined, as NAME=URL,... with the URLs of their members of the store;
     empty while there are no others."""
     restored: bool = False
     """Whether the cluster was restored from a backup. Its nodes have their addresses already."""
     runtime: str = ""
-    """The CRI socket of a runtime that runs already, as a URL; empty for a runtime of our own."""
+    """The CRI socket of an external runtime, as a URL; empty for the built-in runtime."""
     has_node: bool = True
-    """Whether pods can run on this machine. In a container that is not privileged, only the control plane runs."""
+    """Whether pods can run on this host. In a container that is not privileged, only the control plane runs."""
 
     def port(self, listener: str) -> int:
         """The port of one listener of ``PORTS``."""
@@ -224,7 +224,7 @@ class Settings:
 
     def address(self, listener: str) -> str:
         """``host:port`` of one listener. It is on loopback, except the kubelet's, which is on the node's address, and
-        the API server of a cluster that this machine has joined."""
+        the API server of a cluster that this host has joined."""
         if listener == "apiserver" and self.joined:
             return self.joined
         return self.at(self.node_ip if listener == "kubelet" else "127.0.0.1", listener)
@@ -235,34 +235,34 @@ class Settings:
 
     @property
     def addresses(self) -> list[str]:
-        """The addresses by which the cluster may know this machine."""
-        return [each for each in (*self.moved_from.split(","), self.node_ip) if each]
+        """The addresses by which the cluster may know this host."""
+        return [address for address in (*self.moved_from.split(","), self.node_ip) if address]
 
     @property
     def wireguard_port(self) -> int:
-        """The UDP port for encrypted traffic: usually WireGuard's, another one for each further cluster."""
+        """The UDP port for encrypted traffic: usually WireGuard's, another one for each additional cluster."""
         return 51820 + self.network
 
     @property
     def is_guest(self) -> bool:
-        """Whether this machine is a node of a cluster that is not one of knarr."""
+        """Whether this host is a node of a cluster that does not run knarr."""
         return self.joined.startswith("https://")
 
     @property
     def began_here(self) -> bool:
-        """Whether the cluster began on this machine. Only there ``ctl up`` chooses the pods' addresses, and starts a
+        """Whether the cluster was created on this host. Only there ``ctl up`` chooses the pods' addresses, and starts a
         registry."""
         return not self.joined and "," not in self.members
 
     @property
     def has_members(self) -> bool:
-        """Whether this machine has one of several members of the store."""
+        """Whether this host has one of several members of the store."""
         return bool(self.members) and not self.store
 
     @property
     def store_peer(self) -> str:
-        """The URL at which other members of the store reach this machine's. With etcd there is none, and the URL only
-        says where the control plane is."""
+        """The URL at which other members of the store reach this host's. With etcd there is none, and the URL only
+        locates the control plane."""
         return f"https://{self.at(self.node_ip if self.members else '127.0.0.1', 'store-peer')}"
 
     @property
@@ -282,14 +282,14 @@ class Settings:
 
     @property
     def ip_for_pods(self) -> str:
-        """This machine's address for pods. Without a network, it is that of their bridge, if our runtime has one."""
+        """This host's address for pods. Without a network, it is that of the built-in runtime's bridge."""
         has_bridge_only = ip_address(self.node_ip).is_loopback and self.has_node and not self.runtime
         return self.pod_cidr.replace(".0/24", ".1") if has_bridge_only else self.node_ip
 
     @property
     def far_cidr(self) -> str:
-        """Addresses for pods of a node whose runtime is not ours. They are apart from those of our own runtime, which
-        ``ctl image`` and ``ctl container`` start beside it."""
+        """Addresses for pods of a node with an external runtime. They are separate from those of the built-in runtime,
+        which ``ctl image`` and ``ctl container`` start alongside it."""
         return self.pod_cidr.replace(".0.0/24", ".255.0/24")
 
     @property
@@ -318,7 +318,7 @@ class Settings:
 
     @property
     def load_balancer_cidr(self) -> str:
-        """Addresses of services of type LoadBalancer. A cluster that is not one of knarr gives them by itself."""
+        """Addresses of services of type LoadBalancer. A cluster that does not run knarr assigns them itself."""
         if self.is_guest:
             return ""
         return f"10.98.{self.network}.0/24"
@@ -326,7 +326,7 @@ class Settings:
     @property
     def ranges(self) -> list[str]:
         """The ranges of all pods and services."""
-        return [each for each in (self.cluster_cidr, self.service_cidr, self.load_balancer_cidr) if each]
+        return [cidr for cidr in (self.cluster_cidr, self.service_cidr, self.load_balancer_cidr) if cidr]
 
 
 def flag(name: str, **changes: Any) -> cli.Parameter:
@@ -337,30 +337,30 @@ def flag(name: str, **changes: Any) -> cli.Parameter:
 
 def flags(first: str, last: str = "") -> Callable[..., Any]:
     """A decorator that adds the options of the settings from ``first`` to ``last``, by default to the end."""
-    names = [each.name for each in fields(Settings) if each.metadata.get("flag")]
+    names = [field.name for field in fields(Settings) if field.metadata.get("flag")]
     return cli.options(*map(flag, names[names.index(first) : names.index(last or names[-1]) + 1]))
 
 
 def meant_for(receiver: str, values: Mapping[str, Any]) -> dict[str, Any]:
     """Those of the settings ``values`` that go to ``receiver``. Pure."""
-    names = {each.name for each in fields(Settings) if receiver in each.metadata.get("to", ())}
+    names = {field.name for field in fields(Settings) if receiver in field.metadata.get("to", ())}
     return {name: value for name, value in values.items() if name in names}
 
 
 def read_settings(layout: Layout) -> Settings:
     """The stored settings of a cluster. Raises LabError if it was never up, or the file is damaged.
 
-    Settings that only a later version knows do not count.
+    Settings that only a later version knows are ignored.
     """
     try:
         saved = dict(json.loads(layout.settings.read_text()))
-        return Settings(**{each.name: saved[each.name] for each in fields(Settings) if each.name in saved})
+        return Settings(**{field.name: saved[field.name] for field in fields(Settings) if field.name in saved})
     except FileNotFoundError:
         raise LabError(f"no cluster was ever up in {layout.state_dir}: start one with 'ctl up'") from None
     except (ValueError, TypeError) as err:
         raise LabError(
-            f"{layout.settings} is damaged ({err}): correct it by hand. If the cluster has no other machines, you can "
-            "also remove it, and give 'ctl up' again the flags of its first time"
+            f"{layout.settings} is damaged ({err}): correct it by hand. If the cluster has no other hosts, you can "
+            "also remove it, and run 'ctl up' with the flags that created the cluster"
         ) from err
 
 
@@ -374,17 +374,17 @@ def store_of(layout: Layout, settings: Settings) -> "tuple[list[str], TLS | None
 def write_settings(layout: Layout, settings: Settings) -> None:
     """Store ``settings``. The file is replaced atomically, so a crash leaves the old or the new one.
 
-    Defaults are left out: an earlier version, to which somebody goes back, may not know all settings.
+    Defaults are omitted: after a downgrade, the earlier version may not know all settings.
     """
-    defaults = {each.name: each.default for each in fields(Settings)}
-    kept = {name: value for name, value in asdict(settings).items() if value != defaults[name]}
+    defaults = {field.name: field.default for field in fields(Settings)}
+    non_default = {name: value for name, value in asdict(settings).items() if value != defaults[name]}
     if not layout.settings.exists():
         mark_current(layout)
-    replace_file(layout.settings, json.dumps(kept, indent=2) + "\n", durable=True)
+    replace_file(layout.settings, json.dumps(non_default, indent=2) + "\n", durable=True)
 
 
-def settle(layout: Layout, **asked: Any) -> Settings:
-    """The settings to use now: the stored or new ones, changed by those in ``asked`` that are not None.
+def settle(layout: Layout, **requested: Any) -> Settings:
+    """The settings to use now: the stored or new ones, overridden by those in ``requested`` that are not None.
 
     Raises LabError if a name is not RFC 1123, a port would be out of range, or every network is taken.
     """
@@ -392,24 +392,24 @@ def settle(layout: Layout, **asked: Any) -> Settings:
         settings = read_settings(layout) if (is_stored := layout.settings.exists()) else _fresh()
     except PermissionError:
         settings, is_stored = _fresh(), False
-    if (asked.get("nodes") or settings.nodes) < settings.nodes and layout.run.exists():
+    if (requested.get("nodes") or settings.nodes) < settings.nodes and layout.run.exists():
         raise LabError(f"there are {settings.nodes} nodes: to have fewer take the cluster down first ('ctl down')")
-    if asked.get("hollow") == 0 < settings.hollow and layout.run.exists():
+    if requested.get("hollow") == 0 < settings.hollow and layout.run.exists():
         raise LabError(f"there are {settings.hollow} hollow nodes: take the cluster down first ('ctl down')")
-    if asked.get("audit_policy"):
-        if asked.get("audit") is False:
+    if requested.get("audit_policy"):
+        if requested.get("audit") is False:
             raise LabError("--audit-policy turns the audit log on: omit it, or omit --no-audit-log")
-        asked["audit"] = True
-    if asked.get("audit") is False and settings.audit and layout.pid_file("apiserver").exists():
+        requested["audit"] = True
+    if requested.get("audit") is False and settings.audit and layout.pid_file("apiserver").exists():
         raise LabError("the API server writes an audit log: take the cluster down first ('ctl down')")
-    is_placed = is_stored and asked.get("port_offset") in (None, settings.port_offset)
-    if asked.get("network") not in (None, settings.network) and layout.config.exists():
+    is_placed = is_stored and requested.get("port_offset") in (None, settings.port_offset)
+    if requested.get("network") not in (None, settings.network) and layout.config.exists():
         raise LabError(
             f"the nodes and services of this cluster have addresses of --network {settings.network}: only a new "
             "cluster can have another"
         )
-    settings = _located(layout, _as_published(layout, settings), asked.pop("node_ip", None))
-    settings = replace(settings, **{key: value for key, value in asked.items() if value is not None})
+    settings = _with_current_address(layout, _apply_published(layout, settings), requested.pop("node_ip", None))
+    settings = replace(settings, **{key: value for key, value in requested.items() if value is not None})
     if not is_placed:
         settings = beside(settings, offsets(but=layout.settings))
     settings = replace(settings, tokens=settings.tokens or settings.rest)
@@ -418,8 +418,8 @@ def settle(layout: Layout, **asked: Any) -> Settings:
     return check(settings)
 
 
-def _as_published(layout: Layout, settings: Settings) -> Settings:
-    """The settings with what the kubelet has heard from the cluster since they were stored."""
+def _apply_published(layout: Layout, settings: Settings) -> Settings:
+    """The settings, updated with what the kubelet has received from the cluster since they were stored."""
     with suppress(OSError):
         settings = replace(settings, lan=layout.lan.read_text())
     if settings.joined and not settings.is_guest and not layout.run.exists():  # running components read the file
@@ -428,32 +428,32 @@ def _as_published(layout: Layout, settings: Settings) -> Settings:
     return settings
 
 
-def _located(layout: Layout, settings: Settings, asked: str | None) -> Settings:
-    """The settings with the address that this machine has now, or with ``asked``."""
+def _with_current_address(layout: Layout, settings: Settings, requested: str | None) -> Settings:
+    """The settings with the address that this host has now, or with ``requested``."""
     before, has_others = settings.node_ip, bool(settings.joined) or layout.servers.exists()
-    address = asked or _address_now(settings, has_others, layout.run.exists())
-    now = replace(settings, node_ip=address, card=card_of(address) or settings.card)
+    address = requested or _current_address(settings, has_others, layout.run.exists())
+    updated = replace(settings, node_ip=address, card=card_of(address) or settings.card)
     if address == before:
-        return now
-    former = [each for each in settings.addresses if each != address]
-    members = settings.members.replace(f"={settings.store_peer}", f"={now.store_peer}")
-    return replace(now, members=members, moved_from=",".join(former) if has_others else "")
+        return updated
+    former = [previous for previous in settings.addresses if previous != address]
+    members = settings.members.replace(f"={settings.store_peer}", f"={updated.store_peer}")
+    return replace(updated, members=members, moved_from=",".join(former) if has_others else "")
 
 
-def _address_now(settings: Settings, has_others: bool, is_running: bool) -> str:
-    """The stored address while the machine has it, or else the next one of its card.
+def _current_address(settings: Settings, has_others: bool, is_running: bool) -> str:
+    """The stored address while the host has it, or otherwise the next one of its interface.
 
-    Other machines may not reach another card, so only a machine without others takes that of its default route.
+    Other hosts may not reach another interface, so only a single-host cluster falls back to the default route.
     """
-    if ip_address(settings.node_ip).is_loopback:  # it had no network; a cluster that runs keeps the address
+    if ip_address(settings.node_ip).is_loopback:  # it had no network; a running cluster keeps the address
         return settings.node_ip if is_running else node_address()
     if is_local(settings.node_ip):
         return settings.node_ip
-    on_card = [each for each, name in cards().items() if name == settings.card]
-    if on_card:
-        return str(max(on_card, key=lambda each: ip_address(settings.node_ip) in each.network).ip)
-    has_card = any(name == settings.card for _, name in socket.if_nameindex())
-    return settings.node_ip if has_others and has_card else source_for(settings.node_ip)
+    on_interface = [address for address, name in cards().items() if name == settings.card]
+    if on_interface:
+        return str(max(on_interface, key=lambda address: ip_address(settings.node_ip) in address.network).ip)
+    has_interface = any(name == settings.card for _, name in socket.if_nameindex())
+    return settings.node_ip if has_others and has_interface else source_for(settings.node_ip)
 
 
 def beside(settings: Settings, others: Container[int]) -> Settings:
@@ -461,8 +461,10 @@ def beside(settings: Settings, others: Container[int]) -> Settings:
 
     The two APIs are 1,000 ports apart. The steps differ, so that two ports that have both moved do not meet again.
     """
-    apart, own = PORTS["apiserver"] - PORTS["rest"], settings.port_offset
-    return replace(settings, rest_step=1 if own - apart in others else 0, api_step=2 if own + apart in others else 0)
+    distance, own = PORTS["apiserver"] - PORTS["rest"], settings.port_offset
+    return replace(
+        settings, rest_step=1 if own - distance in others else 0, api_step=2 if own + distance in others else 0
+    )
 
 
 def check(settings: Settings) -> Settings:
@@ -479,39 +481,39 @@ def check(settings: Settings) -> Settings:
                 f"--port-offset {settings.port_offset} puts the {listener} on port {settings.port(listener)}"
             )
     if settings.store_prefix and not settings.store:
-        raise LabError("--store-prefix is for an etcd cluster that runs already: name it with --store-endpoints")
+        raise LabError("--store-prefix is for an external etcd cluster: specify it with --store-endpoints")
     if not settings.has_node and (settings.nodes > 1 or not settings.began_here):
         raise LabError(NO_CONTAINERS)
     if settings.joined and settings.rest:
-        raise LabError(f"this machine is a node of the cluster of {settings.joined}: it takes no --rest")
+        raise LabError(f"this host is a node of the cluster of {settings.joined}: --rest is not supported")
     if settings.joined and settings.audit:
         raise LabError("this host is a worker node and has no API server: use --audit-log on the control planes")
     if settings.members and not settings.rest:
-        raise LabError("this cluster has several machines, which need Kubernetes' HTTP API: do not use --no-rest")
+        raise LabError("this cluster has several hosts, which need Kubernetes' HTTP API: do not use --no-rest")
     if settings.node_grace_s < GRACE_S_MIN:
-        raise LabError(f"--node-monitor-grace-period is {GRACE_S_MIN:.0f}s at least: a node reports every 10 s")
+        raise LabError(f"--node-monitor-grace-period must be at least {GRACE_S_MIN:.0f}s: a node reports every 10 s")
     if settings.nodes > 1 and settings.runtime:
-        raise LabError("--runtime-endpoint is for a machine with one node: several nodes need a runtime each")
+        raise LabError("--runtime-endpoint is for a host with one node: several nodes need a runtime each")
     if settings.nodes > 1 and not settings.began_here:
-        raise LabError("this machine has joined a cluster: it is one node, and takes no --nodes")
+        raise LabError("this host has joined a cluster as a single node: --nodes is not supported")
     try:
         IPv4Network(settings.lan or "192.0.2.0/24")
     except ValueError as err:
-        raise LabError(f"--load-balancer-range {settings.lan} is no range of addresses: {err}") from err
+        raise LabError(f"--load-balancer-range {settings.lan} is not a valid address range: {err}") from err
     if not 1 <= settings.nodes <= NODES_MAX:
         raise LabError(f"--nodes {settings.nodes} is out of range: 1 to {NODES_MAX}")
     if not 0 <= settings.hollow <= HOLLOW_MAX:
         raise LabError(f"--hollow {settings.hollow} is out of range: 0 to {HOLLOW_MAX}")
     if settings.hollow and not settings.began_here:
-        raise LabError("this machine has joined a cluster: hollow nodes are for the machine where it began")
+        raise LabError("this host has joined a cluster: hollow nodes can only run on the host that created it")
     if not 0 <= settings.network < NETWORKS:
         raise LabError(f"--network {settings.network} is out of range: 0 to {NETWORKS - 1}")
     return settings
 
 
 def _fresh() -> Settings:
-    # In a pod or a container of another cluster, the machine's own address may be in the usual ranges.
-    network = free_network(needed=[each.ip for each in cards()])
+    # In a pod or a container of another cluster, the host's own address may be in the default ranges.
+    network = free_network(needed=[address.ip for address in cards()])
     return Settings(node_name=node_name_of(socket.gethostname()), node_ip=node_address(), network=network)
 
 
@@ -525,9 +527,9 @@ _claimed: dict[str, object] = {}
 
 
 def _claim(bridge: str) -> bool:
-    """Reserve ``bridge`` until this process ends. It may ask more than once."""
-    if bridge not in _claimed and (mine := claim_network(f"bridge {bridge}")):
-        _claimed[bridge] = mine
+    """Reserve ``bridge`` until this process exits. It may be called more than once."""
+    if bridge not in _claimed and (reservation := claim_network(f"bridge {bridge}")):
+        _claimed[bridge] = reservation
     return bridge in _claimed
 
 
@@ -537,14 +539,16 @@ def free_network(
     is_reserved: Callable[[str], bool] = is_reserved,
     needed: Collection[IPv4Address] = (),
 ) -> int:
-    """The first network whose bridge no other cluster of this machine has or is about to create.
+    """The first network whose bridge no other cluster of this host has or is about to create.
 
     Networks of stopped clusters are taken last, and after them those that contain one of the addresses ``needed``.
     """
     bridges = {network: Settings("", "", network=network).bridge for network in range(NETWORKS)}
 
     def hides(network: int) -> bool:
-        return any(each in IPv4Network(cidr) for cidr in Settings("", "", network=network).ranges for each in needed)
+        return any(
+            address in IPv4Network(cidr) for cidr in Settings("", "", network=network).ranges for address in needed
+        )
 
     for network in sorted(bridges, key=lambda network: (hides(network), is_reserved(bridges[network]))):
         bridge = bridges[network]

@@ -1,4 +1,4 @@
-"""The prerequisites of ``ctl up --encrypt`` on this machine: WireGuard in the kernel, and a key."""
+"""The prerequisites of ``ctl up --encrypt`` on this host: WireGuard in the kernel, and a key."""
 
 import os
 from base64 import b64encode
@@ -13,7 +13,7 @@ PROBE = "knarrprobe"
 
 
 def check_kernel() -> None:
-    """Raise LabError if the kernel has no WireGuard. It loads the module by itself where there is one."""
+    """Raise LabError if the kernel has no WireGuard. The kernel loads the module automatically if it exists."""
     from pyroute2 import IPRoute
     from pyroute2.netlink.exceptions import NetlinkError
 
@@ -21,11 +21,11 @@ def check_kernel() -> None:
         try:
             kernel.link("add", ifname=PROBE, kind="wireguard")
         except NetlinkError as err:
-            why = os.strerror(err.code).lower()
+            reason = os.strerror(err.code).lower()
             raise LabError(
-                f"traffic between machines cannot be encrypted: the kernel makes no WireGuard device ({why}). "
+                f"traffic between hosts cannot be encrypted: the kernel cannot create a WireGuard device ({reason}). "
                 "Run 'modprobe wireguard', use a kernel with CONFIG_WIREGUARD (Linux 5.6 or newer), "
-                "or have a cluster without --encrypt"
+                "or create the cluster without --encrypt"
             ) from err
         for index in kernel.link_lookup(ifname=PROBE):
             kernel.link("del", index=index)
