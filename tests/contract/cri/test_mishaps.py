@@ -147,4 +147,4 @@ def test_a_range_that_is_no_network_is_refused_in_plain_words(mortal: Any) -> No
 
     refusal = mortal.refuses(grpc.StatusCode.UNKNOWN, lambda: assign("ten"))
     assign(own)
-    assert refusal.startswith("the range of pod addresses 'ten' is no IPv4 network")
+    assert refusal.startswith("the pod CIDR 'ten' is not an IPv4 network")

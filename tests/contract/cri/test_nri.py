@@ -364,7 +364,7 @@ def test_limits_are_changed_by_plugins(runtime: Any, plug: Any) -> None:
     failed = nri.UpdateContainersResponse.FromString(plugin.call("UpdateContainers", request)).failed
     assert [update.container_id for update in failed] == ["0" * 64]
     assert runtime.status(container).resources.linux.memory_limit_in_bytes == 80 << 20
-    with pytest.raises(Refused, match="not evicted"):
+    with pytest.raises(Refused, match="evicting containers is not supported"):
         plugin.call("UpdateContainers", nri.UpdateContainersRequest(evict=[b"\n\x01x"]))
 
 

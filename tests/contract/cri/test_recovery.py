@@ -147,7 +147,7 @@ def test_a_second_daemon_on_the_same_root_is_refused(mortal: Any) -> None:
     ]
     result = subprocess.run(command, capture_output=True, text=True, timeout=30, check=False)
     assert result.returncode == 1
-    assert result.stderr.startswith("error: another cri_runtime works on") and "Traceback" not in result.stderr
+    assert result.stderr.startswith("error: another cri_runtime is using") and "Traceback" not in result.stderr
 
 
 def test_the_socket_is_private(mortal: Any) -> None:

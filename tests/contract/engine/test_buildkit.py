@@ -168,7 +168,7 @@ def test_the_context_may_be_an_archive_on_stdin_or_at_a_url(buildx: Buildx, fold
 def test_options_without_an_effect_are_shown_as_warnings(buildx: Buildx) -> None:
     flags = ("--ulimit=nofile=99", "--cache-from=a/b", "--cache-to=type=s3,bucket=a", "-otype=image,compression=zstd")
     said = buildx("build", *flags, ".", dockerfile="# check=error=true\nFROM busybox")
-    for name in ("--ulimit", "--cache-from", "--cache-to", "the attribute compression", "the directive check"):
+    for name in ("--ulimit", "--cache-from", "--cache-to", "the attribute compression", "the check directive"):
         assert f"WARN: {name}" in said
     assert "regular" not in buildx("du", "--verbose", "--filter=type=exec.cachemount")
 

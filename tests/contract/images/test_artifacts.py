@@ -117,7 +117,7 @@ async def test_referrers_are_listed_copied_and_saved(
 
     layout = tmp_path / "layout"
     refused = await runtime.ctl("save", name, "--referrers", "-o", tmp_path / "docker.tar")
-    assert refused.code == 1 and "holds no referrers" in refused.err
+    assert refused.code == 1 and "cannot hold referrers" in refused.err
     saved = await runtime.ctl("save", name, "--format", "oci-dir", "--referrers", "-o", layout)
     assert saved.code == 0, saved.err
     entries = json.loads((layout / "index.json").read_bytes())["manifests"]

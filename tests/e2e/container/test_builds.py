@@ -37,7 +37,7 @@ RUN --mount=type=secret,id=s --mount=target=/context echo left > half-done && ca
         user.type(b"echo $WHO in $PWD has $(busybox cat half-done /ctx/a /context/a /run/secrets/s); exit 3\r")
         user.until(b"me in /work has left AAhidden")
         assert user.end() == 1
-    assert b"ended with exit code" in user.said and b"Dockerfile:5:" in user.said
+    assert b"exited with code" in user.said and b"Dockerfile:5:" in user.said
     assert node.run("image", "inspect", "broken").returncode == 1
 
 
@@ -121,7 +121,7 @@ def test_an_ssh_agent_in_a_step(node: Any, tmp_path: Path) -> None:
     assert "buildkit" not in node.container("run", "--rm", "asked", "busybox", "find", "/run")
     refused = node.run("image", "build", "--no-cache", context)
     assert (
-        refused.returncode == 1 and 'the ssh agent "default" is required: give it with --ssh default' in refused.stderr
+        refused.returncode == 1 and 'the ssh agent "default" is required: pass it with --ssh default' in refused.stderr
     )
     optional = write(tmp_path / "o", "FROM busybox\nRUN --mount=type=ssh echo none is ${SSH_AUTH_SOCK:-there}\n")
     assert "none is there" in node.ctl("image", "build", optional)
@@ -141,7 +141,7 @@ def test_the_networks_of_steps(node: Any, tmp_path: Path) -> None:
     assert "none: lo\n" in said and "default: eth0 lo\n" in said
     host = write(tmp_path / "h", "FROM busybox\nRUN --network=host busybox ls -l /proc/self/ns/net\n")
     refused = node.run("image", "build", host)
-    assert refused.returncode == 1 and "only for builds that are given --network host" in refused.stderr
+    assert refused.returncode == 1 and "only for builds with --network host" in refused.stderr
     assert str(Path("/proc/self/ns/net").readlink()) in node.ctl("image", "build", "--network", "host", host)
 
 

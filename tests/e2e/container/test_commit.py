@@ -37,4 +37,4 @@ def test_an_archive_of_files_becomes_an_image(node: Any, tmp_path: Path) -> None
     refused = node.run("image", "import", "-c", "EXPOSE web", str(archive))
     assert refused.returncode == 1 and refused.stderr.startswith("error: --change 'EXPOSE web': EXPOSE takes ports")
     archive.write_text("text")
-    assert "this is no archive of files" in node.run("image", "import", str(archive)).stderr
+    assert "this is not a tar archive" in node.run("image", "import", str(archive)).stderr

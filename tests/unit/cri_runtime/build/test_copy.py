@@ -54,7 +54,7 @@ def test_directories_of_the_stage_are_items_only_below_the_target(tmp_path: Path
         targets = ["/".join(item.target) for item in plan(context, stage, action("."))]
         assert "app" not in targets and {"app/d0", "app/d0/f0", "app/d1"} <= {*targets}
         (empty / "app/d1").write_text("no directory")
-        with pytest.raises(StepFailed, match='"/app/d1" is no directory in the image'):
+        with pytest.raises(StepFailed, match='"/app/d1" is not a directory in the image'):
             list(plan(context, stage, action(".")))
 
 

@@ -36,16 +36,16 @@ def test_mounts(text: str, mount: RunMount) -> None:
     ("flag", "message"),
     [
         ("--mount=type=npipe", "bind, cache, tmpfs, secret, ssh, not npipe"),
-        ("--mount=type=ssh,env=A", "does not know env"),
+        ("--mount=type=ssh,env=A", "does not support env"),
         ("--mount=type=cache", "needs a target"),
         ("--mount=type=secret", "needs a target"),
-        ("--mount=target=/x,size=1", "does not know size"),
-        ("--mount=type=cache,target=/x,sharing=some", "sharing is"),
-        ("--mount=type=tmpfs,target=/x,size=many", "size is bytes"),
-        ("--mount=from=$STAGE", "takes no variable: begin a stage FROM .STAGE AS a name"),
-        ("--mount=type=cache,target=/x,mode=9", "mode is a number"),
+        ("--mount=target=/x,size=1", "does not support size"),
+        ("--mount=type=cache,target=/x,sharing=some", "sharing must be"),
+        ("--mount=type=tmpfs,target=/x,size=many", "size must be bytes"),
+        ("--mount=from=$STAGE", "does not support variables: define a stage with FROM .STAGE AS name"),
+        ("--mount=type=cache,target=/x,mode=9", "mode must be a number"),
         ("--network=some", "--network=default, none, host, not some"),
-        ("--security=insecure", "--security=insecure is refused: a command of a build has no more rights"),
+        ("--security=insecure", "--security=insecure is refused: build commands have no more privileges"),
         ("--security=lax", "takes --security=sandbox, not lax"),
     ],
 )
@@ -82,5 +82,5 @@ def test_any_value_may_be_a_variable() -> None:
 
 def test_a_wrong_value_of_a_variable_names_its_line() -> None:
     (_, run) = read(parse(b"FROM x\nRUN --mount=type=cache,target=/x,uid=$U true"))
-    with pytest.raises(DockerfileError, match=r"^Dockerfile:2: .*uid is a number, not many"):
+    with pytest.raises(DockerfileError, match=r"^Dockerfile:2: .*uid must be a number, not many"):
         apply(StageState(ImageConfig(), {}, {}, variables={"U": "many"}), run)

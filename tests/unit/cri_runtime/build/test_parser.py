@@ -70,7 +70,7 @@ def test_heredocs() -> None:
         ("RAW", "c $d\n", False),
     ]
     assert (copy.sources, copy.target, copy.chmod) == ((), "/x/", "0755")
-    with pytest.raises(DockerfileError, match=r"Dockerfile:2: .*no end"):
+    with pytest.raises(DockerfileError, match=r"Dockerfile:2: .*not terminated"):
         only("RUN <<EOF\necho")
 
 
@@ -90,28 +90,28 @@ def test_flags_may_be_quoted() -> None:
     [
         ("FROM a\nCOPPY a b", 2, "unknown instruction COPPY; did you mean COPY?"),
         ("FROM a\n\n\nXYZZY", 4, "unknown instruction XYZZY; there are ADD, ARG"),
-        ("FROM", 1, "FROM needs an argument"),
-        ("FROM a b", 1, "is written FROM image or FROM image AS name"),
-        ("FROM a AS 1x", 1, "cannot name a stage"),
-        ("RUN x\nFROM a", 1, "only ARG may stand before the first FROM"),
+        ("FROM", 1, "FROM requires an argument"),
+        ("FROM a b", 1, "must be FROM image or FROM image AS name"),
+        ("FROM a AS 1x", 1, "invalid stage name"),
+        ("RUN x\nFROM a", 1, "only ARG is allowed before the first FROM"),
         ("ARG x", 1, "there is no FROM"),
-        ("FROM a\nCOPY x", 2, "at least one source and a target"),
-        ("FROM a\nCOPY --chwon=1 x y", 2, "does not know the flag --chwon"),
+        ("FROM a\nCOPY x", 2, "at least one source and a destination"),
+        ("FROM a\nCOPY --chwon=1 x y", 2, "does not support the flag --chwon"),
         ("FROM a\nCOPY --from=a --from=b x y", 2, "takes --from once"),
-        ("FROM a\nADD --from=a x y", 2, "does not know the flag --from"),
+        ("FROM a\nADD --from=a x y", 2, "does not support the flag --from"),
         ("FROM a\nENV x", 2, "needs a value"),
         ("FROM a\nENV a=b c", 2, "takes name=value pairs"),
         ('FROM a\nENV a="b', 2, "not closed"),
-        ("FROM a\nARG 1=2", 2, "cannot name a variable"),
+        ("FROM a\nARG 1=2", 2, "invalid variable name"),
         ("FROM a\nSHELL sh -c", 2, "JSON form"),
         ("FROM a\nHEALTHCHECK x", 2, "HEALTHCHECK NONE or"),
         ("FROM a\nHEALTHCHECK --interval=5 CMD x", 2, "a duration such as 30s"),
         ("FROM a\nONBUILD FROM b", 2, "cannot trigger FROM"),
         ("# escape=x\nFROM a", 1, "escape character"),
-        ("# syntax=example/buildpack:1\nFROM a", 1, 'written for "example/buildpack:1"'),
-        ("FROM a\nCOPY --from=$B x y", 2, "begin a stage FROM $B AS name"),
+        ("# syntax=example/buildpack:1\nFROM a", 1, 'frontend "example/buildpack:1"'),
+        ("FROM a\nCOPY --from=$B x y", 2, "define a stage with FROM $B AS name"),
         ("FROM a\nCMD [1]", 2, "only strings in its JSON form"),
-        ("# escape=`\n# escape=`\nFROM a", 2, "given twice"),
+        ("# escape=`\n# escape=`\nFROM a", 2, "specified twice"),
     ],
 )
 def test_mistakes_are_named_with_their_line(text: str, line: int, says: str) -> None:

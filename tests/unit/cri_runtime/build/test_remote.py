@@ -73,13 +73,13 @@ def test_a_url_may_be_a_dockerfile(site: str, path: str) -> None:
 def test_a_url_may_have_a_login_which_no_error_shows(site: str) -> None:
     with ExitStack() as opened:
         assert download(f"{site}/locked".replace("//", "//me:hunter2@"), opened).read() == b"FROM x"
-        with pytest.raises(BuildError, match="the server answers 401") as failure:
+        with pytest.raises(BuildError, match="the server returned 401") as failure:
             download(f"{site}/locked".replace("//", "//me:hunter3@"), opened)
     assert "hunter3" not in str(failure.value)
 
 
 def test_a_failed_download_is_reported(site: str) -> None:
-    with ExitStack() as opened, pytest.raises(BuildError, match="/none: the server answers 404"):
+    with ExitStack() as opened, pytest.raises(BuildError, match="/none: the server returned 404"):
         download(f"{site}/none", opened)
 
 

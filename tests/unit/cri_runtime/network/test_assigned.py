@@ -22,10 +22,10 @@ async def test_pods_start_once_the_range_is_known(make_pod: Callable, tmp_path: 
     assert network.ready()[:2] == (False, "NetworkPluginNotReady")
     await network.reconcile(set())
     keeping = asyncio.create_task(network.keep())
-    with pytest.raises(NetworkError, match="has not given this node a range"):
+    with pytest.raises(NetworkError, match="has not assigned a pod CIDR"):
         await network.attach(pod.sandbox_id, pod.netns, POD)
     for bad in ("10.250.1.7/24", "fd00::/64", "all"):
-        with pytest.raises(NetworkError, match="is no IPv4 network"):
+        with pytest.raises(NetworkError, match="is not an IPv4 network"):
             await network.assign(bad)
     await network.assign("10.250.7.0/24")
     assert network.ready()[0]

@@ -362,7 +362,7 @@ async def test_a_foreign_device_of_the_bridges_name_is_refused_until_it_is_gone(
     (tmp_path / "network/addresses").mkdir(parents=True)
     (tmp_path / "network/addresses/10.250.1.9").symlink_to("gone")
     network, pod = make_network(), make_pod()
-    with pytest.raises(DeviceConflict, match="ktest0 is no bridge"):
+    with pytest.raises(DeviceConflict, match="ktest0 is not a bridge"):
         await network.setup()
     assert network.ready()[1] == "NetworkPluginNotReady"
     await network.reconcile(set())

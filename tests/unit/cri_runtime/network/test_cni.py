@@ -176,7 +176,7 @@ async def test_plugins_get_what_the_specification_says(make_pod: Callable[[], An
 @pytest.mark.root
 @pytest.mark.parametrize(
     ("script", "complaint"),
-    [("echo oops >&2; exit 3", "oops"), ("exit 3", "exit code 3"), ("echo no json", "no JSON")],
+    [("echo oops >&2; exit 3", "oops"), ("exit 3", "exit code 3"), ("echo no json", "not JSON")],
 )
 async def test_a_plugin_that_breaks_the_rules_is_named(
     make_pod: Callable[[], Any], tmp_path: Path, script: str, complaint: str

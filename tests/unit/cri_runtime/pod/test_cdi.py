@@ -50,9 +50,9 @@ def test_a_later_directory_has_priority(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("name", "why"),
     [
-        ("x.test/gpu=gone", 'no spec of this node has the device "x.test/gpu=gone"'),
-        ("gpu0", "is no name of a device such as"),
-        ("x.test/gpu=hooked", 'its spec asks for a hook "startContainer", and this runtime has prestart'),
+        ("x.test/gpu=gone", 'no CDI spec on this node has the device "x.test/gpu=gone"'),
+        ("gpu0", "is not a device name such as"),
+        ("x.test/gpu=hooked", 'its spec requires a hook "startContainer", but this runtime supports prestart'),
     ],
 )
 def test_a_device_that_cannot_be_added_is_refused(tmp_path: Path, name: str, why: str) -> None:

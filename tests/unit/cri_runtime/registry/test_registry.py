@@ -331,7 +331,7 @@ async def test_a_taken_port_is_named(client: Client, tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("text", ["5000", "localhost", "x:y", "127.0.0.1:70000"])
 def test_bad_addresses_are_refused(text: str) -> None:
-    with pytest.raises(ListenError, match="write host:port"):
+    with pytest.raises(ListenError, match="use host:port"):
         split_address(text)
 
 
