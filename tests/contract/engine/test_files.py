@@ -57,7 +57,7 @@ def test_no_path_leaves_the_container(client: docker.DockerClient, tmp_path: Pat
             container.get_archive(path)
     assert container.get_archive("/out")[1]["linkTarget"] == str(tmp_path)
     container.put_archive("/", archive("out/secret"))
-    with pytest.raises(APIError, match="leads out of"):
+    with pytest.raises(APIError, match="escapes the destination"):
         container.put_archive("/bin", archive("../x"))
     assert (tmp_path / "secret").read_text() == "the host's"
 

@@ -267,7 +267,7 @@ async def test_programs_manage_members_over_their_peer_urls(
         await members.remove(id)  # it is gone already
         assert [member.name for member in await members.list()] == ["m1"]
     async with Members(["http://127.0.0.1:1"], None) as nobody:
-        with pytest.raises(Unavailable, match="no member of the store answers"):
+        with pytest.raises(Unavailable, match="no member of the store is responding"):
             await nobody.list()
 
 
@@ -538,7 +538,7 @@ async def test_a_watch_goes_on_elsewhere_when_its_member_stops(cluster: Cluster)
 def test_a_leader_that_stops_hands_over(cluster: Cluster) -> None:
     leader = cluster.await_leader()
     assert leader.terminate() == 0
-    assert "leads no more" in leader.log and "not taken over" not in leader.log
+    assert "lost leadership" in leader.log and "transfer timed out" not in leader.log
     assert cluster.await_leader() is not leader
 
 

@@ -62,7 +62,7 @@ def test_an_unusable_data_directory_is_refused(tmp_path: Path) -> None:
     [
         (["--listen-client-urls", "127.0.0.1:1"], "--listen-client-urls"),
         (["--listen-client-urls", "https://127.0.0.1:0"], "--cert-file"),
-        (["--cert-file", "/nope"], "go together"),
+        (["--cert-file", "/nope"], "must be set together"),
         (["--cert-file", "/nope", "--key-file", "/nope", "--client-cert-auth"], "--trusted-ca-file"),
         (["--peer-cert-file", "/nope", "--peer-key-file", "/nope"], "--peer-trusted-ca-file"),
         (["--cert-file", "/nope", "--key-file", "/nope", "--trusted-ca-file", "/nope"], "/nope"),
@@ -146,7 +146,7 @@ def test_a_database_without_its_log_is_refused(start_knarr: Any, tmp_path: Path)
     server.kill()
     next((tmp_path / "data/member/wal").iterdir()).unlink()
     said = refused(tmp_path, "--data-dir", str(tmp_path / "data"), "--listen-client-urls", "http://127.0.0.1:0")
-    assert "restore both from one backup" in said
+    assert "restore both from the same backup" in said
 
 
 async def test_each_service_says_that_it_serves(knarr_server: Any) -> None:

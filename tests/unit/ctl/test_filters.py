@@ -45,9 +45,9 @@ def test_an_obstacle_is_reported_with_its_remedy(machine: None) -> None:
     with Netlink() as kernel:
         kernel.request(add_bridge(SETTINGS.bridge, 1500, bytes([2, 0, 0, 0, 0, 1])))
     messages = [str(each) for each in filters.obstacles(SETTINGS)]
-    assert len(messages) == 3 and "pods do not reach the world: chain FORWARD of table ip filter drops" in "\n".join(
+    assert len(
         messages
-    )
+    ) == 3 and "pods cannot reach external hosts: chain FORWARD of table ip filter drops" in "\n".join(messages)
     assert all("Run: nft insert rule ip filter FORWARD" in each for each in messages)
     assert filters.foreseen_obstacles(SETTINGS) == []  # the cluster opens it
 

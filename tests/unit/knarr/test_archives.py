@@ -59,7 +59,7 @@ def test_an_archive_is_unpacked_with_modes_and_times(root: int, inside: Path) ->
 def test_a_name_that_leads_out_is_refused_before_anything_is_written(
     root: int, inside: Path, entry: tuple[str, bytes, str]
 ) -> None:
-    with pytest.raises(BadArchive, match="leads out of"):
+    with pytest.raises(BadArchive, match="escapes the destination"):
         unpack(root, "/", archive(("good", REGTYPE, ""), entry))
     assert not list(inside.iterdir())
 
@@ -81,7 +81,7 @@ def test_links_stay_beneath_the_root(root: int, inside: Path, tmp_path: Path) ->
     assert secret.stat().st_mtime != 1000
     with pytest.raises(FileNotFoundError):
         listing(root, "/up/secret", "secret")
-    with pytest.raises(BadArchive, match="which is not before it"):
+    with pytest.raises(BadArchive, match="which does not precede it"):
         unpack(root, "/", archive(("file", LNKTYPE, "up/secret")))
 
 

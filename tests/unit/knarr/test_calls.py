@@ -158,10 +158,10 @@ def test_a_missing_socket_is_reported(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("answer", "message"),
     [
-        (None, "DEADLINE_EXCEEDED: no answer in time"),
+        (None, "DEADLINE_EXCEEDED: timed out waiting for a response"),
         (b"", "UNAVAILABLE: the connection was lost"),
-        (b"HTTP/1.1 400 Bad Request\r\n\r\n", "UNAVAILABLE: what answers there does not speak gRPC"),
-        (bytes.fromhex("000000010400000001 000002000100000001 7b7d"), "UNAVAILABLE: what answers there does not speak"),
+        (b"HTTP/1.1 400 Bad Request\r\n\r\n", "UNAVAILABLE: the endpoint does not speak gRPC"),
+        (bytes.fromhex("000000010400000001 000002000100000001 7b7d"), "UNAVAILABLE: the endpoint does not speak"),
         (bytes.fromhex("000010070000000000 0000000000000000") + b"too busy", "UNAVAILABLE: too busy"),
     ],
     ids=["none", "end", "HTTP/1", "HTTP/2 without gRPC", "farewell"],

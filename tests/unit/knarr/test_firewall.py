@@ -78,8 +78,8 @@ def test_firewalld_is_asked_where_nobody_else_may_change_its_table() -> None:
     table = Table(nft.NFPROTO_INET, "firewalld", rejecting, is_owned=True, handle=7)
     assert set(plan([table], PODS + SERVICES, "me")) == {Trust("knarr0", 7)}
     remedies = {each.consequence: each.remedy for each in obstacles([table], SERVICES)}
-    assert "--zone=trusted --add-interface=knarr0" in remedies["pods do not reach services and the cluster DNS"]
-    assert "--add-port=30000-32767/tcp" in remedies["node ports do not answer others than this machine"]
+    assert "--zone=trusted --add-interface=knarr0" in remedies["pods cannot reach services and the cluster DNS"]
+    assert "--add-port=30000-32767/tcp" in remedies["node ports are unreachable from other hosts"]
 
 
 def test_firewalld_trusts_a_bridge_until_the_bridge_is_removed(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -111,7 +111,7 @@ def test_a_device_that_goes_while_bridges_are_listed_does_no_harm(
 def test_an_obstacle_says_what_fails_where_and_what_to_do() -> None:
     (obstacle,) = obstacles([legacy.parse(POLICIES.format("ACCEPT") + "-A FORWARD -i knarr0 -o eth0 -j DROP\n")], PODS)
     assert str(obstacle) == (
-        "pods do not reach the world: chain FORWARD of table ip filter (legacy) drops the packets. "
+        "pods cannot reach external hosts: chain FORWARD of table ip filter (legacy) drops the packets. "
         "Run: iptables-legacy -I FORWARD -m mark --mark 0x1000/0x1000 -j ACCEPT"
     )
 

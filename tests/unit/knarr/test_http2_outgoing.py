@@ -103,7 +103,7 @@ async def test_a_server_that_stops_ends_the_call(taker: Taker) -> None:
     await taker.until(1)
     await taker.server.stop(0)
     async with asyncio.timeout(20):
-        with pytest.raises(Broken, match="goes away"):
+        with pytest.raises(Broken, match="GOAWAY"):
             await stream.ended()
     stream.close()
 
@@ -116,7 +116,7 @@ async def test_silence_ends_the_call() -> None:
         url = f"http://127.0.0.1:{listening.getsockname()[1]}"
         stream = await open_stream(url, _PATH, None, 0.01, 0.01)
         async with asyncio.timeout(20):
-            with pytest.raises(Broken, match="silent"):
+            with pytest.raises(Broken, match="keepalive timed out"):
                 await stream.ended()
         stream.close()
 

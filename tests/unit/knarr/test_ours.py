@@ -33,9 +33,11 @@ def test_our_own_packages_are_not_foreign() -> None:
 def test_the_remedy_follows_from_where_the_package_is() -> None:
     places = {"protos": "/home/me/protos"}
     assert ours.sentence({}, "/home/me", "") == ""
-    assert ours.sentence(places, "/home/me", "").endswith("run this in another directory, or rename that one")
-    assert ours.sentence(places, "/", "/opt:/home/me").endswith("take /home/me out of PYTHONPATH")
-    assert ours.sentence(places, "/", "").endswith("as 'pipx install' does")
+    assert ours.sentence(places, "/home/me", "").endswith(
+        "run the command in another directory, or rename that package"
+    )
+    assert ours.sentence(places, "/", "/opt:/home/me").endswith("remove /home/me from PYTHONPATH")
+    assert ours.sentence(places, "/", "").endswith("for example with 'pipx install'")
 
 
 def test_a_package_that_was_installed_over_ours_is_named(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -70,8 +72,8 @@ def test_ctl_names_a_foreign_package_in_one_sentence(tmp_path: Path, name: str) 
     (tmp_path / name / "__init__.py").touch()
     done = run(sys.executable, "-m", "ctl", "--server", "127.0.0.1:1", "get", "pods", cwd=tmp_path)
     assert done.returncode == 1 and done.stderr == (
-        f"error: knarr has a package '{name}', but Python finds another one of that name, {tmp_path / name}: "
-        "run this in another directory, or rename that one\n"
+        f"error: knarr's package '{name}' is shadowed by {tmp_path / name}: "
+        "run the command in another directory, or rename that package\n"
     )
 
 

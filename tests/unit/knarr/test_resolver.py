@@ -34,10 +34,10 @@ def test_search_and_options_of_the_node_survive() -> None:
     )
 
 
-@pytest.mark.parametrize("node, why", [("nameserver 127.0.0.1\n", "only 127.0.0.1"), ("", "names no server")])
+@pytest.mark.parametrize("node, why", [("nameserver 127.0.0.1\n", "only 127.0.0.1"), ("", "no name server")])
 def test_a_missing_name_server_is_reported_with_its_remedy(node: str, why: str) -> None:
     result = for_pods(node + "search a.example\n", ["", "nameserver 127.0.0.1\n"])
-    assert why in result.missing and "add 'nameserver ADDRESS'" in result.missing
+    assert why in result.missing and "with 'nameserver ADDRESS'" in result.missing
     assert result.text == f"# {result.missing}\nsearch a.example\n"
 
 

@@ -130,7 +130,7 @@ def test_signing_options_that_cannot_work_are_named(tmp_path: Path) -> None:
         (tmp_path / name).mkdir()
     other, _ = pem(tmp_path / "other", rsa.generate_private_key(65537, 2048))
     for method, files, said in (
-        ("RS256", (other, private), "not of one pair"),
+        ("RS256", (other, private), "not a key pair"),
         ("none", (public, private), "sign-method=none"),
         ("ES256", (public, private), "not of the kind"),
         ("ES256", pem(tmp_path / "curve", ec.generate_private_key(ec.SECP384R1())), "not of the kind"),

@@ -109,7 +109,7 @@ async def test_a_connection_fails_unless_both_sides_trust_each_other(
     ours, other = authority.issue("admin"), type(authority)(tmp_path).issue("mallory")
     messages = {
         TLS(ours.cert, ours.key, other.ca): "SSL",
-        TLS(other.cert, other.key, ours.ca): "do not accept our certificate" if blocking else "cannot be reached",
+        TLS(other.cert, other.key, ours.ca): "rejected the client certificate" if blocking else "cannot be reached",
     }
     for tls, why in messages.items():
         client = Client(server.address, tls, blocking=blocking)

@@ -68,7 +68,7 @@ async def test_a_server_that_is_not_there_or_goes_away() -> None:
 
     async with await asyncio.start_server(cut, "127.0.0.1", 0) as gone:
         address = f"http://127.0.0.1:{gone.sockets[0].getsockname()[1]}"
-        with pytest.raises(Broken, match="no whole answer"):
+        with pytest.raises(Broken, match="incomplete handshake response"):
             async with connect(address, ("x",)):
                 pass
     with pytest.raises(Broken, match="Connection refused"):

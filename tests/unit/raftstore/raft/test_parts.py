@@ -283,7 +283,7 @@ def test_ready_must_be_followed_by_advance() -> None:
 def test_change_that_is_not_applied_is_noticed() -> None:
     state, log = bootstrap([1, 2, 3])
     node = Node(Config(2), RaftLog((0, 0), log, 1), state)
-    with pytest.raises(InvariantBroken, match="changes of members are applied"):
+    with pytest.raises(InvariantBroken, match="membership changes are applied"):
         node.advance(node.ready())
 
 

@@ -153,7 +153,7 @@ async def test_a_lone_node_leads_at_once(addresses: Any, settings: Configuration
 
 
 async def test_the_same_node_does_not_run_twice(cluster: Any, settings: Configuration) -> None:
-    with pytest.raises(StorageError, match="runs already"):
+    with pytest.raises(StorageError, match="already running"):
         await Replica(cluster.names[0], cluster.names, settings).start()
 
 
