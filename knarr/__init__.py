@@ -1,6 +1,6 @@
 """knarr, a container cluster: the public Python API, and the code that all its packages share.
 
-``Cluster`` runs a cluster for the length of a ``with`` block; ``Client`` is a client of any cluster's API: see
+``Cluster`` runs a cluster for the duration of a ``with`` block; ``Client`` is a client for any cluster's API. See
 docs/python.md. Both are imported on first use, so that ``import knarr`` stays fast.
 """
 
@@ -11,16 +11,16 @@ if TYPE_CHECKING:
     from control.client import Client as Client
     from ctl.lab.cluster import Cluster as Cluster
 
-_PLACES = {"Client": "control.client", "Cluster": "ctl.lab.cluster"}
+_LAZY_MODULES = {"Client": "control.client", "Cluster": "ctl.lab.cluster"}
 __all__ = ["Client", "Cluster"]
 
 
 def __getattr__(name: str) -> "Any":
-    if name not in _PLACES:
+    if name not in _LAZY_MODULES:
         raise AttributeError(f"module 'knarr' has no attribute {name!r}")
     from importlib import import_module
 
-    value = globals()[name] = getattr(import_module(_PLACES[name]), name)
+    value = globals()[name] = getattr(import_module(_LAZY_MODULES[name]), name)
     return value
 
 

@@ -1,6 +1,6 @@
 """Detects jumps of the wall clock: it was set, or the host resumed from suspend.
 
-Timers run on the monotonic clock, which does neither. A wait that was computed from the wall clock is wrong afterwards.
+Timers run on the monotonic clock, which never jumps. A delay computed from the wall clock is wrong after a jump.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
 JUMP_S = 30.0
-"""The smallest change that counts as a jump. Smaller ones add up."""
+"""The smallest change that counts as a jump. Smaller changes accumulate."""
 POLL_S = 2.0
 
 
@@ -33,11 +33,11 @@ class JumpDetector:
 
 async def sleep(seconds: float) -> None:
     """Like ``asyncio.sleep``, but return early if the clock jumps."""
-    import asyncio  # here: the supervisor imports this module, and stays small
+    import asyncio  # imported lazily: the supervisor imports this module and must stay small
 
-    detector, ends_at = JumpDetector(), time.monotonic() + seconds
-    while (left_s := ends_at - time.monotonic()) > 0 and not detector.has_jumped():  # noqa: ASYNC110 - no event exists
-        await asyncio.sleep(min(left_s, POLL_S))
+    detector, deadline = JumpDetector(), time.monotonic() + seconds
+    while (remaining_s := deadline - time.monotonic()) > 0 and not detector.has_jumped():  # noqa: ASYNC110 - no event exists
+        await asyncio.sleep(min(remaining_s, POLL_S))
 
 
 async def on_jump(callback: Callable[[], None]) -> None:

@@ -1,6 +1,6 @@
-"""containerd's information about itself, beyond CRI, and its program ``ctr``, which brings images in.
+"""Read containerd's configuration beyond what CRI defines, and import images with its ``ctr`` tool.
 
-Source: containerd's documentation of its CRI plugin; the answers of Debian's containerd 1.6.
+Source: containerd's documentation of its CRI plugin; the responses of Debian's containerd 1.6.
 """
 
 import json
@@ -13,13 +13,13 @@ from typing import IO, Any
 PLUGINS = Path("/opt/cni/bin")
 CONFIGURATIONS = Path("/etc/cni/net.d")
 NETWORK = "10-knarr.conflist"
-"""The file with which a node gives containerd a network for pods, if it has none."""
+"""The CNI configuration file that a node writes if containerd has no pod network."""
 NAMESPACE = "k8s.io"
-"""Where containerd keeps what CRI shows. Containers of docker and nerdctl are in others."""
+"""The containerd namespace that CRI uses. Docker and nerdctl use other namespaces."""
 
 
 def settings_of(info: Mapping[str, str]) -> dict[str, Any]:
-    """The settings of the CRI plugin, from the information of a verbose status; empty for other runtimes."""
+    """Return the CRI plugin's settings from the ``info`` of a verbose status; empty for other runtimes."""
     try:
         config = json.loads(info.get("config", "{}"))
     except ValueError:
@@ -28,41 +28,43 @@ def settings_of(info: Mapping[str, str]) -> dict[str, Any]:
 
 
 def configurations_of(info: Mapping[str, str]) -> Path | None:
-    """Where it looks for CNI configurations; None if it makes its own from a template."""
+    """Return the CNI configuration directory; None if containerd generates the configuration from a template."""
     cni = settings_of(info).get("cni") or {}
     return None if cni.get("confTemplate") else Path(cni.get("confDir") or CONFIGURATIONS)
 
 
-def missing_plugins(info: Mapping[str, str], wanted: Collection[str]) -> tuple[Path, list[str]]:
-    """Where it looks for CNI plugins, and which of ``wanted`` are not there."""
+def missing_plugins(info: Mapping[str, str], required: Collection[str]) -> tuple[Path, list[str]]:
+    """Return the CNI plugin directory, and the plugins in ``required`` that are missing."""
     cni = settings_of(info).get("cni") or {}
-    directories = [Path(each) for each in cni.get("binDirs") or [cni.get("binDir") or PLUGINS]]
-    return directories[0], [name for name in wanted if not any((each / name).exists() for each in directories)]
+    directories = [Path(path) for path in cni.get("binDirs") or [cni.get("binDir") or PLUGINS]]
+    return directories[0], [
+        name for name in required if not any((directory / name).exists() for directory in directories)
+    ]
 
 
 def wants_systemd(info: Mapping[str, str]) -> bool:
-    """Whether it takes systemd's names for cgroups. Before version 2.0, CRI has no other way to tell."""
-    engines = settings_of(info).get("containerd") or {}
-    chosen = (engines.get("runtimes") or {}).get(engines.get("defaultRuntimeName")) or {}
-    return bool((chosen.get("options") or {}).get("SystemdCgroup"))
+    """Whether containerd uses the systemd cgroup driver. Before version 2.0, CRI does not report this."""
+    containerd = settings_of(info).get("containerd") or {}
+    runtime = (containerd.get("runtimes") or {}).get(containerd.get("defaultRuntimeName")) or {}
+    return bool((runtime.get("options") or {}).get("SystemdCgroup"))
 
 
 def images(endpoint: str) -> list[str]:
-    """The full names of its images. Raises OSError."""
+    """Return the full names of containerd's images. Raises OSError."""
     return _ctr(endpoint, "images", "ls", "-q").decode().split()
 
 
 def load(endpoint: str, archive: IO[bytes]) -> None:
-    """Add the images in an archive. Raises OSError."""
+    """Import the images in an archive. Raises OSError."""
     _ctr(endpoint, "images", "import", "-", archive=archive)
 
 
-def _ctr(endpoint: str, *words: str, archive: IO[bytes] | None = None) -> bytes:
+def _ctr(endpoint: str, *args: str, archive: IO[bytes] | None = None) -> bytes:
     program = shutil.which("ctr")
     if program is None:
-        raise OSError("containerd's program ctr is not installed")
-    command = [program, "--address", endpoint.removeprefix("unix://"), "--namespace", NAMESPACE, *words]
-    done = subprocess.run(command, stdin=archive or subprocess.DEVNULL, capture_output=True, check=False)
-    if done.returncode:
-        raise OSError(done.stderr.decode(errors="replace").strip() or f"ctr ended with exit code {done.returncode}")
-    return done.stdout
+        raise OSError("containerd's ctr tool is not installed")
+    command = [program, "--address", endpoint.removeprefix("unix://"), "--namespace", NAMESPACE, *args]
+    result = subprocess.run(command, stdin=archive or subprocess.DEVNULL, capture_output=True, check=False)
+    if result.returncode:
+        raise OSError(result.stderr.decode(errors="replace").strip() or f"ctr exited with code {result.returncode}")
+    return result.stdout

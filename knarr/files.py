@@ -1,4 +1,4 @@
-"""Replaces files atomically and durably: after a crash or a power cut, a reader finds the old content or the new."""
+"""Atomic, durable file replacement: after a crash or a power failure, a reader finds the old content or the new."""
 
 import errno
 import os
@@ -12,24 +12,24 @@ DRAFT_SUFFIX, SHARED_DRAFT_PREFIX = ".new", ".new-"
 
 @contextmanager
 def replacing(path: Path, mode: int = 0o666, *, durable: bool = True, shared: bool = False) -> Iterator[BinaryIO]:
-    """Open a draft beside ``path``, and rename it to ``path`` if the block succeeds. Raises OSError.
+    """Open a temporary file next to ``path``, and rename it to ``path`` if the block succeeds. Raises OSError.
 
-    The umask applies to ``mode``. ``durable``: the new file survives a power cut, which takes two fsyncs. Turn it off
-    only for a file that means nothing after a reboot, and whose readers accept that it is empty or truncated then.
-    ``shared``: others may write into the directory at the same time, so the draft gets a hidden, random name.
+    The umask applies to ``mode``. With ``durable``, the new file survives a power failure, which takes two fsyncs.
+    Disable it only for a file that is irrelevant after a reboot, and whose readers tolerate an empty or truncated file.
+    With ``shared``, other processes may write to the directory, so the temporary file gets a hidden, random name.
     """
-    draft = path.with_name(SHARED_DRAFT_PREFIX + os.urandom(8).hex()) if shared else path.with_suffix(DRAFT_SUFFIX)
-    fd = os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_NOFOLLOW | (os.O_EXCL if shared else os.O_TRUNC), mode)
+    temp_path = path.with_name(SHARED_DRAFT_PREFIX + os.urandom(8).hex()) if shared else path.with_suffix(DRAFT_SUFFIX)
+    fd = os.open(temp_path, os.O_WRONLY | os.O_CREAT | os.O_NOFOLLOW | (os.O_EXCL if shared else os.O_TRUNC), mode)
     try:
         with os.fdopen(fd, "wb") as file:
             yield file
             if durable:
                 file.flush()
                 fsync(fd)
-        draft.replace(path)
+        temp_path.replace(path)
     except BaseException:
         with suppress(OSError):
-            draft.unlink()
+            temp_path.unlink()
         raise
     if durable:
         sync_directory(path.parent)
@@ -68,7 +68,7 @@ def sync_directory(path: Path) -> None:
     """Make new, renamed and removed names in a directory durable. Raises OSError."""
     try:
         fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
-    except PermissionError:  # a drop box: the user may write to it, but not open it
+    except PermissionError:  # a write-only directory cannot be opened
         return
     try:
         fsync(fd)
@@ -77,7 +77,7 @@ def sync_directory(path: Path) -> None:
 
 
 def fsync(fd: int) -> None:
-    """fsync(2), where the file system has it: some shared directories of virtual machines do not. Raises OSError."""
+    """Call fsync(2), unless the file system lacks it, as some VM shared directories do. Raises OSError."""
     try:
         os.fsync(fd)
     except OSError as err:

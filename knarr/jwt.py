@@ -12,9 +12,9 @@ class Signer:
     """Signs and verifies with one method of RFC 7518 §3 and one key."""
 
     def __init__(self, method: str, public: Any, private: Any, key_id: str = "") -> None:
-        """The keys must fit ``method``; for HS both are the same bytes. Without ``private`` it can only verify.
+        """The keys must match ``method``; for HS both are the same bytes. Without ``private`` it can only verify.
 
-        Tokens name ``key_id``, by which their readers find the public key among others.
+        Tokens carry ``key_id``, which verifiers use to select the public key.
         """
         self.method, self.public, self.private, self.key_id = method, public, private, key_id
 
@@ -40,8 +40,8 @@ _SIGNATURES = _signatures()
 def encode(claims: Mapping[str, Any], signer: Signer) -> str:
     """Return a signed token with ``claims``. ``signer`` must have a private key."""
     payload = json.dumps(claims, separators=(",", ":")).encode()
-    head = {"kid": signer.key_id} if signer.key_id else None
-    return _SIGNATURES.encode(payload, signer.private, signer.method, head)
+    header = {"kid": signer.key_id} if signer.key_id else None
+    return _SIGNATURES.encode(payload, signer.private, signer.method, header)
 
 
 def decode(token: str, signer: Signer, now: float) -> dict[str, Any] | None:

@@ -1,4 +1,4 @@
-"""Reads a container's log from its files."""
+"""Read a container's log from its rotated files."""
 
 import os
 from collections.abc import Iterator
@@ -27,7 +27,7 @@ class LogReader:
         a line counts."""
         for number in count(1):
             seen = self._seek_tail(lines, parts) if lines >= 0 else 0
-            if 0 <= lines <= seen or not self._go_to(self._older(number)):
+            if 0 <= lines <= seen or not self._switch_to(self._rotated_path(number)):
                 return
             lines -= seen if lines >= 0 else 0
 
@@ -36,38 +36,38 @@ class LogReader:
         fd = self._file.fileno()
         start = tail_offset(lambda offset, length: os.pread(fd, length, offset), os.fstat(fd).st_size, lines, parts)
         self._file.seek(0)
-        entries = (parse(line[:-1]) for line in self._complete())
+        entries = (parse(line[:-1]) for line in self._complete_lines())
         count = lines if start else sum(parts or not entry.partial for entry in entries if entry)
         self._file.seek(start)
         return count
 
     def lines(self) -> Iterator[bytes]:
         """The complete lines since the last call."""
-        yield from self._complete()
-        for path in self._newer():
-            yield from self._complete()  # lines that were written before the rotation
-            if self._go_to(path):
-                yield from self._complete()
+        yield from self._complete_lines()
+        for path in self._newer_files():
+            yield from self._complete_lines()  # lines that were written before the rotation
+            if self._switch_to(path):
+                yield from self._complete_lines()
 
-    def _complete(self) -> Iterator[bytes]:
-        """The complete lines up to the present end of the file. Without this limit, a fast container could keep us here
-        forever."""
-        left = os.fstat(self._file.fileno()).st_size - self._file.tell()
-        while left > 0 and (line := self._file.readline()):
+    def _complete_lines(self) -> Iterator[bytes]:
+        """Yield the complete lines up to the current end of the file. Without this limit, a fast writer could keep the
+        reader here forever."""
+        remaining = os.fstat(self._file.fileno()).st_size - self._file.tell()
+        while remaining > 0 and (line := self._file.readline()):
             if not line.endswith(b"\n"):  # the runtime is still writing it
                 self._file.seek(-len(line), os.SEEK_CUR)
                 return
-            left -= len(line)
+            remaining -= len(line)
             yield line
 
-    def _older(self, number: int) -> Path:
+    def _rotated_path(self, number: int) -> Path:
         return self._path.with_name(f"{self._path.name}.{number}")
 
-    def _newer(self) -> list[Path]:
+    def _newer_files(self) -> list[Path]:
         """The files that are newer than the current one, the oldest first."""
         paths = [self._path]
         while paths[-1].exists() and not self._is_at(paths[-1]):
-            paths.append(self._older(len(paths)))
+            paths.append(self._rotated_path(len(paths)))
         return paths[-2::-1]
 
     def _is_at(self, path: Path) -> bool:
@@ -75,12 +75,12 @@ class LogReader:
             return os.path.samestat(os.fstat(self._file.fileno()), path.stat())
         return False
 
-    def _go_to(self, path: Path) -> bool:
+    def _switch_to(self, path: Path) -> bool:
         """Continue at the beginning of another file, if it exists."""
         try:
-            fresh = path.open("rb")
+            file = path.open("rb")
         except FileNotFoundError:
             return False
         self._file.close()
-        self._file = fresh
+        self._file = file
         return True

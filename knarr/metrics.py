@@ -32,12 +32,12 @@ class Histogram:
 
     def lines(self, name: str, labels: str = "") -> Iterator[str]:
         """Format the samples of the metric ``name``. ``labels`` are formatted already, such as ``verb="GET"``."""
-        total, more, whole = 0, f",{labels}" if labels else "", f"{{{labels}}}" if labels else ""
+        total, extra_labels, label_set = 0, f",{labels}" if labels else "", f"{{{labels}}}" if labels else ""
         for bound, count in zip((*self._bounds, "+Inf"), self._counts, strict=True):
             total += count
-            yield f'{name}_bucket{{le="{bound}"{more}}} {total}'
-        yield f"{name}_sum{whole} {self._sum}"
-        yield f"{name}_count{whole} {total}"
+            yield f'{name}_bucket{{le="{bound}"{extra_labels}}} {total}'
+        yield f"{name}_sum{label_set} {self._sum}"
+        yield f"{name}_count{label_set} {total}"
 
 
 class Text:
@@ -47,39 +47,39 @@ class Text:
         self._metrics: dict[str, list[str]] = {}
         """Lines by metric name, since the format requires the lines of one metric to be together."""
 
-    def gauge(self, name: str, meaning: str, value: float, /, **labels: str) -> None:
+    def gauge(self, name: str, help_text: str, value: float, /, **labels: str) -> None:
         """Add a gauge: a value that can go up and down."""
-        self.add("gauge", name, meaning, value, labels)
+        self.add("gauge", name, help_text, value, labels)
 
-    def counter(self, name: str, meaning: str, value: float, /, **labels: str) -> None:
+    def counter(self, name: str, help_text: str, value: float, /, **labels: str) -> None:
         """Add a counter: a value that only grows."""
-        self.add("counter", name, meaning, value, labels)
+        self.add("counter", name, help_text, value, labels)
 
-    def counters(self, name: str, meaning: str, values: Iterable[tuple[str, int]]) -> None:
+    def counters(self, name: str, help_text: str, values: Iterable[tuple[str, int]]) -> None:
         """Add several samples of one counter, each with its formatted labels."""
-        self._lines("counter", name, meaning).extend([f"{name}{{{labels}}} {value}" for labels, value in values])
+        self._lines("counter", name, help_text).extend([f"{name}{{{labels}}} {value}" for labels, value in values])
 
-    def histogram(self, name: str, meaning: str, histogram: Histogram, labels: str = "") -> None:
+    def histogram(self, name: str, help_text: str, histogram: Histogram, labels: str = "") -> None:
         """Add a histogram. For ``labels`` see ``Histogram.lines``."""
-        self._lines("histogram", name, meaning).extend(histogram.lines(name, labels))
+        self._lines("histogram", name, help_text).extend(histogram.lines(name, labels))
 
     def add(
         self,
         kind: str,
         name: str,
-        meaning: str,
+        help_text: str,
         value: float,
         labels: Mapping[str, str],
         at_ms: int | None = None,
     ) -> None:
         """Add a sample of a metric of type ``kind``, measured at ``at_ms`` or else now."""
-        inside = ",".join([f'{label}="{_escaped(text)}"' for label, text in labels.items()])
-        line = f"{name}{{{inside}}} {value}" if inside else f"{name} {value}"
-        self._lines(kind, name, meaning).append(line if at_ms is None else f"{line} {at_ms}")
+        label_text = ",".join([f'{label}="{_escape(text)}"' for label, text in labels.items()])
+        line = f"{name}{{{label_text}}} {value}" if label_text else f"{name} {value}"
+        self._lines(kind, name, help_text).append(line if at_ms is None else f"{line} {at_ms}")
 
-    def _lines(self, kind: str, name: str, meaning: str) -> list[str]:
+    def _lines(self, kind: str, name: str, help_text: str) -> list[str]:
         if name not in self._metrics:
-            self._metrics[name] = [f"# HELP {name} {meaning}", f"# TYPE {name} {kind}"]
+            self._metrics[name] = [f"# HELP {name} {help_text}", f"# TYPE {name} {kind}"]
         return self._metrics[name]
 
     def process(self) -> None:
@@ -91,14 +91,14 @@ class Text:
         self.gauge("process_resident_memory_bytes", "Resident memory.", resident)
         self.gauge("process_virtual_memory_bytes", "Virtual memory.", virtual)
         self.gauge("process_open_fds", "Open file descriptors.", len(os.listdir("/proc/self/fd")))  # noqa: PTH208
-        self.gauge("process_max_fds", "Most of them.", resource.getrlimit(resource.RLIMIT_NOFILE)[0])
-        self.gauge("process_start_time_seconds", "When it started, since 1970.", _STARTED)
+        self.gauge("process_max_fds", "Open file descriptor limit.", resource.getrlimit(resource.RLIMIT_NOFILE)[0])
+        self.gauge("process_start_time_seconds", "Start time of the process since the Unix epoch.", _STARTED)
 
     def render(self) -> str:
         """Return the text of the page."""
         return "\n".join(chain.from_iterable(self._metrics.values())) + "\n"
 
 
-def _escaped(text: str) -> str:
-    """The value of a label as the format writes it."""
+def _escape(text: str) -> str:
+    """Escape a label value."""
     return text.replace("\\", "\\\\").replace('"', '\\"').replace("\n", "\\n")

@@ -1,8 +1,8 @@
-"""Compute for one client without keeping the others of the event loop waiting.
+"""Run a computation for one client without blocking the other clients of the event loop.
 
-Nearly every computation of a request takes less than a hop to a thread does, and the size of its input does not say
-which one will not. So ``compute`` begins in the loop. If a timer finds it still running, it interrupts the function and
-runs it again in a thread. For clients that has a deadline.
+Almost every computation of a request is faster than a switch to a thread, and the input size does not predict the
+exceptions. So ``compute`` starts in the loop. If a timer finds the function still running, it interrupts it and runs it
+again in a thread. For client requests, that run has a deadline.
 """
 
 import asyncio
@@ -25,26 +25,26 @@ P = ParamSpec("P")
 R = TypeVar("R")
 
 LOOP_CPU_S = 0.008
-"""The most processor time that a function gets in the event loop."""
+"""The maximum CPU time that a function gets in the event loop."""
 DEADLINE_S = 30.0
-"""The most time that it then gets to wait for a thread and to run in it."""
+"""The maximum time that it may then spend waiting for a thread and running in it."""
 THREADS = 4
 SWITCH_S = 0.0005
-"""How long a thread keeps Python's global lock when the loop wants it. A request takes that lock dozens of times."""
+"""How long a thread holds the GIL while the loop waits for it. A request acquires the GIL dozens of times."""
 
 
 class TooLong(Exception):
-    """A function did not end before its deadline, and was stopped."""
+    """A function did not finish before its deadline, and was stopped."""
 
     def __init__(self) -> None:
-        super().__init__(f"it was still computing after {DEADLINE_S:g} s, and was stopped")
+        super().__init__(f"the computation timed out after {DEADLINE_S:g} s")
 
 
 class _Interrupted(BaseException):
-    """Ends a function from outside. It is no ``Exception``, so the function does not catch it."""
+    """Interrupts a function. It is not an ``Exception``, so the function does not catch it."""
 
 
-class _Share:
+class _LoopState:
     """The state that the functions of one event loop share: its current iteration, and the threads."""
 
     def __init__(self) -> None:
@@ -57,17 +57,17 @@ class _Share:
         self.spent_s += seconds
 
 
-_shares: WeakKeyDictionary[asyncio.AbstractEventLoop, _Share] = WeakKeyDictionary()
+_loop_states: WeakKeyDictionary[asyncio.AbstractEventLoop, _LoopState] = WeakKeyDictionary()
 _is_limited = contextvars.ContextVar("limited", default=False)
 _began_s: float | None = None
-"""The processor time of the main thread when the function that now runs in the loop began."""
+"""The CPU time of the main thread when the function that is running in the loop started."""
 
 
 async def compute(function: Callable[P, R], *args: P.args, **kwargs: P.kwargs) -> R:
     """Return ``function(*args)``. Raises what the function raises, and TooLong after ``limit``.
 
-    The function may be stopped at any point and run again beside the loop. So it must not change its arguments, and
-    what else it reads may change meanwhile.
+    The function may be interrupted at any point and run again in a thread. So it must not modify its arguments, and
+    other state that it reads may change in the meantime.
     """
     return await _try_in_loop(
         partial(function, *args, **kwargs), _in_thread if _is_limited.get() else asyncio.to_thread
@@ -75,7 +75,7 @@ async def compute(function: Callable[P, R], *args: P.args, **kwargs: P.kwargs) -
 
 
 def limit() -> None:
-    """Say that the current task works for a client: its functions get a deadline, and share THREADS threads.
+    """Mark the current task as serving a client: its functions get a deadline, and share THREADS threads.
 
     The server's own tasks have neither, so no client can make them fail.
     """
@@ -94,14 +94,14 @@ async def edit(message: Any, change: Callable[[Any], object]) -> None:
     message.CopyFrom(await compute(changed))
 
 
-async def _try_in_loop(function: Callable[[], R], beside: Callable[[Callable[[], R]], Awaitable[R]]) -> R:
+async def _try_in_loop(function: Callable[[], R], run_in_thread: Callable[[Callable[[], R]], Awaitable[R]]) -> R:
     global _began_s
     if not _is_main_thread():  # no other thread gets signals
-        return await beside(function)
-    share = _share()
-    while share.spent_s > LOOP_CPU_S:  # noqa: ASYNC110  # many short functions in one iteration are a long one
+        return await run_in_thread(function)
+    state = _loop_state()
+    while state.spent_s > LOOP_CPU_S:  # noqa: ASYNC110  # many short functions in one iteration are a long one
         await asyncio.sleep(0)
-    began_s, collects = time.thread_time(), gc.isenabled()
+    began_s, gc_enabled = time.thread_time(), gc.isenabled()
     gc.disable()  # a collection may take long, and the finalizers that it calls must not be interrupted
     try:
         try:
@@ -114,23 +114,23 @@ async def _try_in_loop(function: Callable[[], R], beside: Callable[[Callable[[],
         sys.setswitchinterval(SWITCH_S)
     finally:
         signal.setitimer(signal.ITIMER_PROF, 0)
-        if collects:
+        if gc_enabled:
             gc.enable()
-        share.spend(time.thread_time() - began_s)
-    return await beside(function)
+        state.spend(time.thread_time() - began_s)
+    return await run_in_thread(function)
 
 
-def _share() -> _Share:
+def _loop_state() -> _LoopState:
     loop = asyncio.get_running_loop()
-    if loop not in _shares:
-        _shares[loop] = _Share()
+    if loop not in _loop_states:
+        _loop_states[loop] = _LoopState()
         if _is_main_thread():
             signal.signal(signal.SIGPROF, _interrupt)
-    return _shares[loop]
+    return _loop_states[loop]
 
 
 def leave_loop() -> None:
-    """Within ``compute``, go to the thread now. Call it before a long call of C code, which no timer can interrupt."""
+    """Within ``compute``, switch to the thread now. Call this before long-running C code, which is uninterruptible."""
     if _began_s is not None and _is_main_thread():
         raise _Interrupted
 
@@ -153,12 +153,12 @@ def _is_importing(frame: FrameType | None) -> bool:
 
 
 async def _in_thread(function: Callable[[], R]) -> R:
-    """Return ``function()`` from a new thread. The thread is stopped at the deadline and when the caller leaves."""
+    """Return ``function()`` from a new thread. The thread is stopped at the deadline or on cancellation."""
     outcome = Future[R]()
     outcome.set_running_or_notify_cancel()
     thread = threading.Thread(target=contextvars.copy_context().run, args=(_run, function, outcome), daemon=True)
     try:
-        async with asyncio.timeout(DEADLINE_S) as deadline, _share().threads:
+        async with asyncio.timeout(DEADLINE_S) as deadline, _loop_state().threads:
             thread.start()
             return await asyncio.wrap_future(outcome)
     except TimeoutError:
@@ -171,7 +171,7 @@ async def _in_thread(function: Callable[[], R]) -> R:
 
 
 def _run(function: Callable[[], R], outcome: "Future[R]") -> None:
-    """The body of a thread. SystemExit is what stops it."""
+    """The body of a thread. It is stopped with SystemExit."""
     with suppress(SystemExit):
         try:
             outcome.set_result(function())

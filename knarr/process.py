@@ -30,21 +30,21 @@ OUR_LOGGERS = ("knarr", "protos", "raftstore", "control", "cri_runtime", "proxy"
 
 
 def boot_id() -> str:
-    """The number that the kernel of this machine chose when it booted. No other machine has it."""
+    """Return the random ID that the kernel generated at boot. It is unique to this host."""
     return Path("/proc/sys/kernel/random/boot_id").read_text().strip()
 
 
 def add_flags(parser: argparse.ArgumentParser) -> None:
     """Add the flags that every service has."""
     parser.add_argument(
-        "--log-format", choices=["text", "json"], default="text", help="one line of text or of JSON per event"
+        "--log-format", choices=["text", "json"], default="text", help="log format: one line of text or JSON per event"
     )
     parser.add_argument(
         "--log-level",
         type=lambda level: "warning" if level == "warn" else level,  # etcd's name for it
         choices=["debug", "info", "warning", "error"],
         default="info",
-        help="least severe event that is logged",
+        help="minimum severity to log",
     )
     parser.add_argument("--version", action=_Version, nargs=0, help="print the version and exit")
 
@@ -68,10 +68,10 @@ def configure_logging(component: str, log_format: str = "text", level: str = "in
     """
     handler = logging.StreamHandler(sys.stderr)
     handler.setFormatter(JSONFormatter(component) if log_format == "json" else TextFormatter())
-    own = logging.getLevelNamesMapping()[level.upper()]
-    logging.basicConfig(level=max(own, logging.WARNING), handlers=[handler], force=True)
+    own_level = logging.getLevelNamesMapping()[level.upper()]
+    logging.basicConfig(level=max(own_level, logging.WARNING), handlers=[handler], force=True)
     for package in OUR_LOGGERS:
-        logging.getLogger(package).setLevel(own)
+        logging.getLogger(package).setLevel(own_level)
 
 
 _STANDARD = set(vars(logging.LogRecord("", 0, "", 0, "", (), None))) | {"message", "asctime", "taskName"}

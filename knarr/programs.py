@@ -1,7 +1,7 @@
 """Run other programs from an asyncio service.
 
 asyncio's own subprocess support is not used: under uvloop it forks and runs Python code in the child. The child is a
-copy of a process whose other threads stopped at an arbitrary point, and now and then it crashed.
+copy of a process whose other threads stopped at an arbitrary point, and it occasionally crashed.
 :class:`subprocess.Popen` uses vfork, and no Python code runs in the child.
 """
 
@@ -24,12 +24,12 @@ def start(command: Sequence[str | os.PathLike[str]], **options: Any) -> Process:
 
 
 async def run(command: Sequence[str | os.PathLike[str]], stdin: bytes = b"", **options: Any) -> Done:
-    """Run a program to its end; return its exit code, stdout and stderr.
+    """Run a program to completion; return its exit code, stdout and stderr.
 
     ``options`` as for :func:`start`. Cancelling kills the program and everything it started. Raises OSError.
     """
-    with _memory(stdin) as given, _memory() as out, _memory() as err:  # files, unlike pipes, need no reader
-        process = start(command, stdin=given, stdout=out, stderr=err, start_new_session=True, **options)
+    with _memory(stdin) as stdin_file, _memory() as out, _memory() as err:  # files, unlike pipes, need no reader
+        process = start(command, stdin=stdin_file, stdout=out, stderr=err, start_new_session=True, **options)
         try:
             code = await ended(process)
         except BaseException:
@@ -40,7 +40,7 @@ async def run(command: Sequence[str | os.PathLike[str]], stdin: bytes = b"", **o
 
 
 async def ended(process: Process) -> int:
-    """Wait for a process to end; return its exit code, or the negative number of the signal that ended it.
+    """Wait for a process to exit; return its exit code, or the negated number of the signal that terminated it.
 
     Cancelling leaves the process running."""
     while (code := process.poll()) is None:
@@ -53,17 +53,17 @@ async def ended(process: Process) -> int:
 
 
 async def wait_readable(fd: int) -> None:
-    """Wait until ``fd`` is readable. A pidfd becomes readable when its process ends."""
+    """Wait until ``fd`` is readable. A pidfd becomes readable when its process exits."""
     loop = asyncio.get_running_loop()
     ready: asyncio.Future[None] = loop.create_future()
-    loop.add_reader(fd, _settle, ready)
+    loop.add_reader(fd, _set_ready, ready)
     try:
         await ready
     finally:
         loop.remove_reader(fd)
 
 
-def _settle(ready: "asyncio.Future[None]") -> None:
+def _set_ready(ready: "asyncio.Future[None]") -> None:
     if not ready.done():
         ready.set_result(None)
 

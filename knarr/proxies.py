@@ -24,7 +24,7 @@ _SEPARATORS = re.compile(r"[\s,;]+")
 
 
 def is_loopback(registry: str) -> bool:
-    """Whether the host of ``host[:port]`` is this machine. It is reached by plain HTTP and never through a proxy."""
+    """Whether ``host[:port]`` is a loopback address. It is reached by plain HTTP and never through a proxy."""
     host = _split(registry.lower())[0].rstrip(".")
     if host == "localhost" or host.endswith(".localhost"):
         return True
@@ -45,7 +45,7 @@ def proxy_of(url: str, environment: Mapping[str, str]) -> str:
 
 
 def open_url(request: "Request | str", timeout_s: float) -> "HTTPResponse":
-    """Like ``urlopen``, which knows no networks in ``NO_PROXY`` and asks a proxy even for this machine."""
+    """Like ``urlopen``, but support CIDR networks in ``NO_PROXY``, and never use a proxy for loopback addresses."""
     from urllib.request import HTTPSHandler, ProxyHandler, build_opener
 
     from knarr.rpc.tls import default_context
@@ -55,8 +55,8 @@ def open_url(request: "Request | str", timeout_s: float) -> "HTTPResponse":
             return super().proxy_open(req, proxy, type) if proxy_of(req.full_url, os.environ) else None
 
     opener = build_opener(Proxies(), HTTPSHandler(context=default_context()))
-    answer: HTTPResponse = opener.open(request, timeout=timeout_s)
-    return answer
+    response: HTTPResponse = opener.open(request, timeout=timeout_s)
+    return response
 
 
 def _variable(environment: Mapping[str, str], name: str) -> str:
@@ -68,13 +68,13 @@ def is_exempt(host: str, port: int, no_proxy: str) -> bool:
     host = host.lower().rstrip(".")
     address = _address(host)
     for entry in filter(None, _SEPARATORS.split(no_proxy.lower())):
-        name, wanted = _split(entry)
-        if wanted and int(wanted) != port:
+        name, entry_port = _split(entry)
+        if entry_port and int(entry_port) != port:
             continue
         if name == "*":
             return True
         if address is not None:
-            if _holds(name, address):
+            if _network_contains(name, address):
                 return True
             continue
         domain = name.removeprefix("*").strip(".")
@@ -83,7 +83,7 @@ def is_exempt(host: str, port: int, no_proxy: str) -> bool:
     return False
 
 
-def _holds(network: str, address: ipaddress.IPv4Address | ipaddress.IPv6Address) -> bool:
+def _network_contains(network: str, address: ipaddress.IPv4Address | ipaddress.IPv6Address) -> bool:
     try:
         return address in ipaddress.ip_network(network, strict=False)  # a single address counts as a network
     except ValueError:

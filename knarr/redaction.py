@@ -1,4 +1,4 @@
-"""Hide secrets in text that people read: log lines, events and error messages travel further than they should.
+"""Redact secrets from log lines, events and error messages, which are often shared widely.
 
 The text may come from anywhere: an error that quotes a URL, a response that repeats a header. So the patterns match
 what is a secret in any context: credentials in URLs and headers, tokens, signatures of presigned URLs. Pure.
@@ -13,7 +13,7 @@ _NAMES = (
     r"registry_?token|secret|sig|signature|token|x-amz-credential|x-amz-security-token|x-amz-signature|x-goog-signature"
 )
 _PATTERNS = (
-    # https://user:password@host and https://token@host. The user name in ssh://git@host is no secret.
+    # https://user:password@host and https://token@host. The user name in ssh://git@host is not a secret.
     (re.compile(r"(?i)(\bhttps?://)[^/\s@\"'<>]+@"), rf"\1{HIDDEN}@"),
     (re.compile(r"(?i)(\b[a-z][a-z0-9+.-]*://[^/\s:@\"'<>]*:)[^/\s@\"'<>]+@"), rf"\1{HIDDEN}@"),
     (re.compile(rf"(?i)([?&;](?:{_NAMES})=)[^&;\s\"'<>\\]+"), rf"\1{HIDDEN}"),
@@ -35,6 +35,6 @@ def redacted(text: str) -> str:
     """Return ``text`` with every secret that has a recognizable form replaced by ``HIDDEN``."""
     if not _SUSPECT.search(text):
         return text
-    for pattern, instead in _PATTERNS:
-        text = pattern.sub(instead, text)
+    for pattern, replacement in _PATTERNS:
+        text = pattern.sub(replacement, text)
     return text

@@ -1,4 +1,4 @@
-"""Which knarr this is: its version, and the commit that it was made from, if that is known."""
+"""The version of knarr, with the commit that it was built from if that is known."""
 
 import re
 import time
@@ -9,22 +9,22 @@ VERSION = "0.1.0"
 HOME = Path(__file__).resolve().parent.parent
 """The directory that contains all our packages."""
 DIGITS = 8
-"""How many digits of a commit are told."""
+"""The number of digits of a commit hash that are shown."""
 ARCHIVED = "$Format:%ct %H$"
 """``git archive`` replaces this by the time and hash of its commit (see .gitattributes)."""
 
 
 def release(home: Path = HOME) -> str:
     """The version of the installed knarr, such as ``0.1.0+fc3e2329``; just ``0.1.0`` if no commit is known."""
-    commit = _checked_out(home) or _installed()
+    commit = _checkout_commit(home) or _installed_commit()
     return f"{VERSION}+{commit[:DIGITS]}" if commit else VERSION
 
 
 def package_version(home: Path = HOME) -> str:
     """The version of a package that is built from ``home``, such as ``0.1.0.post20261225182423+fc3e2329``.
 
-    It rises with each commit, because pip and pipx do not upgrade to an equal version. It has the commit's time in UTC
-    instead of a count of commits, which shallow clones and archives do not know.
+    It increases with each commit, because pip and pipx do not upgrade to an equal version. It uses the commit time in
+    UTC instead of a commit count, which is unavailable in shallow clones and archives.
     """
     import subprocess
 
@@ -40,11 +40,11 @@ def package_version(home: Path = HOME) -> str:
     return f"{VERSION}.post{time.strftime('%Y%m%d%H%M%S', time.gmtime(int(match[1])))}+{match[2][:DIGITS]}"
 
 
-def _checked_out(home: Path) -> str:
-    """The commit of a checkout; empty if ``home`` is none. Source: gitrepository-layout(5)."""
+def _checkout_commit(home: Path) -> str:
+    """Return the commit of a checkout; empty if ``home`` is not one. Source: gitrepository-layout(5)."""
     with suppress(OSError):
         git = home / ".git"
-        if git.is_file():  # a further work tree has a file here
+        if git.is_file():  # a linked worktree has a file here
             git = home / git.read_text().removeprefix("gitdir:").strip()
         head = (git / "HEAD").read_text().strip()
         if not head.startswith("ref:"):
@@ -58,7 +58,7 @@ def _checked_out(home: Path) -> str:
     return ""
 
 
-def _installed() -> str:
+def _installed_commit() -> str:
     """The commit from which the installed package was built; empty if that is not known."""
     from importlib import metadata
 

@@ -1,4 +1,4 @@
-"""Copies new images of one node to the other nodes on this machine, because a pod may run on any of them.
+"""Replicate a node's new images to the other nodes on this host, because a pod may run on any of them.
 
 The calls block (``rpc/calls.py``): a service runs them in a thread.
 """
@@ -27,22 +27,22 @@ def neighbours(state_dir: Path | str, run_dir: Path | str) -> list[str]:
 
     They are those of the other nodes (``ctl.local.state.nodes``), and the node's own if the cluster uses containerd.
     """
-    nodes, foreign = f"{state_dir}/nodes", f"{run_dir}/node.sock"
+    nodes, external = f"{state_dir}/nodes", f"{run_dir}/node.sock"
     names = sorted(os.listdir(nodes)) if os.access(nodes, os.R_OK) else []  # noqa: PTH208 - pathlib loads slowly
     sockets = [*filter(os.path.exists, (f"{nodes}/{name}/run/cri.sock" for name in names))]
-    sockets += [os.readlink(foreign)] if os.path.islink(foreign) else []  # noqa: PTH114, PTH115
+    sockets += [os.readlink(external)] if os.path.islink(external) else []  # noqa: PTH114, PTH115
     return [f"unix://{socket}" for socket in sockets]
 
 
 def is_ours(endpoint: str) -> bool:
-    """Whether a runtime is ours, by the name of its socket."""
+    """Whether a runtime is knarr's, judging by the name of its socket."""
     return endpoint.endswith("/cri.sock")
 
 
 async def spread(endpoint: str, others: Sequence[str], names: Sequence[str]) -> None:
     """Copy images from the runtime at ``endpoint`` to ``others``.
 
-    Raises CallFailed if they cannot be read, and OSError if one of ``others`` does not take them.
+    Raises CallFailed if they cannot be read, and OSError if one of ``others`` fails to load them.
     """
     import tempfile
 
@@ -58,8 +58,8 @@ async def spread(endpoint: str, others: Sequence[str], names: Sequence[str]) -> 
             except (CallFailed, OSError) as err:
                 cause = err.details if isinstance(err, CallFailed) else err
                 raise OSError(
-                    f"the node's runtime, {other}, did not get the image: {cause}. Push it to a registry from which "
-                    "that runtime pulls"
+                    f"cannot load the image into the node's runtime at {other}: {cause}. Push it to a registry from "
+                    "which that runtime pulls"
                 ) from err
 
 

@@ -26,8 +26,8 @@ def check_version(row: Any, supported: int, source: object) -> None:
 
 
 def from_stored(cls: type[T], row: Mapping[str, Any]) -> T:
-    """An instance of a dataclass. Fields that only a later version has are ignored, so that users can go back.
+    """Create a dataclass instance. Fields that only a later version has are ignored, so that users can downgrade.
 
-    Raises TypeError if a field is missing or ``row`` is no mapping.
+    Raises TypeError if a field is missing or ``row`` is not a mapping.
     """
-    return cls(**{each.name: row[each.name] for each in fields(cls) if each.name in row})  # type: ignore[arg-type]
+    return cls(**{field.name: row[field.name] for field in fields(cls) if field.name in row})  # type: ignore[arg-type]

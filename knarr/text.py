@@ -1,8 +1,8 @@
-"""Decode text files as people save them: in any Unicode encoding, with or without a byte order mark. Pure."""
+"""Decode text files in any Unicode encoding, with or without a byte order mark. Pure."""
 
 import codecs
 
-_MARKS = (  # longest first: the mark of UTF-32-LE begins with that of UTF-16-LE
+_BOMS = (  # longest first: the mark of UTF-32-LE begins with that of UTF-16-LE
     (codecs.BOM_UTF32_LE, "utf-32-le"),
     (codecs.BOM_UTF32_BE, "utf-32-be"),
     (codecs.BOM_UTF8, "utf-8"),
@@ -15,26 +15,26 @@ class NotUnicode(UnicodeDecodeError):
     """The file is not Unicode but in some legacy code page, which cannot be detected."""
 
     def __str__(self) -> str:
-        """The message for the person who saved the file."""
+        """Return the message for the user."""
         line = self.object.count(b"\n", 0, self.start) + 1
         return f"line {line} is not UTF-8 text: save the file in that encoding"
 
 
 def reason(err: Exception) -> str:
-    """The text of an error, without the number and file name that an OSError has in it."""
+    """Return the text of an error, without the errno and file name that an OSError includes."""
     return (isinstance(err, OSError) and err.strerror) or str(err)
 
 
 def decode_text(data: bytes) -> str:
     """Return the text of a file with ``\\n`` line endings. Raises NotUnicode, a ValueError."""
     try:
-        return _lines(_decoded(data))
+        return _lines(_decode(data))
     except UnicodeDecodeError as err:
         raise NotUnicode(err.encoding, data, err.start, err.end, err.reason) from err
 
 
-def _decoded(data: bytes) -> str:
-    for mark, encoding in _MARKS:
+def _decode(data: bytes) -> str:
+    for mark, encoding in _BOMS:
         if data.startswith(mark):
             return data[len(mark) :].decode(encoding)
     if b"\0" in data[:2]:  # UTF-16 without a mark: no other text has a zero in its first two bytes

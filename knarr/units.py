@@ -1,4 +1,4 @@
-"""Durations as Go writes them, and sizes as docker does. Pure.
+"""Parse and format Go-style durations and Docker-style sizes. Pure.
 
 Kubernetes' quantities (``500m``, ``1Gi``) are in ``control/api/quantity.py``.
 """
@@ -15,7 +15,7 @@ def parse_size(text: str) -> int:
     match = re.fullmatch(r"(\d+(?:\.\d+)?)([bkmgt]?)(?:i?b)?", text.lower())
     if not match:
         raise ValueError("a size such as 512m is expected")
-    return _times(match[1], _BYTES[match[2]])
+    return _multiply(match[1], _BYTES[match[2]])
 
 
 def parse_duration(text: str) -> int:
@@ -26,7 +26,7 @@ def parse_duration(text: str) -> int:
     parts = re.findall(_DURATION_PART, body)
     if not parts or "".join(number + unit for number, unit in parts) != body:
         raise ValueError(f"{text!r} is not a duration: write numbers with units, as in 300ms, 90s, 1h30m")
-    total = sum(_times(number, _NANOS[unit]) for number, unit in parts)
+    total = sum(_multiply(number, _NANOS[unit]) for number, unit in parts)
     return -total if text.startswith("-") else total
 
 
@@ -37,7 +37,7 @@ def duration_s(text: str) -> float:
     return nanos / 1e9
 
 
-def _times(decimal: str, unit: int) -> int:
+def _multiply(decimal: str, unit: int) -> int:
     """The exact product, rounded down. A float would lose digits, and ``fractions`` is slow to import."""
     whole, _, fraction = decimal.partition(".")
     return int(int(whole + fraction) * unit // 10 ** len(fraction))

@@ -71,8 +71,8 @@ def parser() -> argparse.ArgumentParser:
         metavar="BYTES",
         help="database size above which writes are refused (default: 2 GiB)",
     )
-    add("--max-request-bytes", type=int, default=limits.REQUEST_BYTES_MAX, metavar="BYTES", help="largest write")
-    add("--max-txn-ops", type=int, default=limits.TXN_OPS_MAX, metavar="N", help="most operations in a transaction")
+    add("--max-request-bytes", type=int, default=limits.REQUEST_BYTES_MAX, metavar="BYTES", help="maximum write size")
+    add("--max-txn-ops", type=int, default=limits.TXN_OPS_MAX, metavar="N", help="maximum operations per transaction")
     add(
         "--snapshot-count",
         type=int,
@@ -121,7 +121,7 @@ def parser() -> argparse.ArgumentParser:
         help="the gRPC server: 'native' is the store's own, which is faster, 'grpcio' the reference",
     )
     add("--cert-file", type=Path, help="this server's certificate for clients, PEM")
-    add("--key-file", type=Path, help="its key, PEM")
+    add("--key-file", type=Path, help="private key of --cert-file, PEM")
     add("--trusted-ca-file", type=Path, help="accept only clients with a certificate that this CA signed, PEM")
     add(
         "--client-cert-auth",
@@ -129,7 +129,7 @@ def parser() -> argparse.ArgumentParser:
         help="use the common name in a client's certificate as its user name (default: false)",
     )
     add("--peer-cert-file", type=Path, help="this member's certificate for other members, PEM")
-    add("--peer-key-file", type=Path, help="its key")
+    add("--peer-key-file", type=Path, help="private key of --peer-cert-file, PEM")
     add("--peer-trusted-ca-file", type=Path, help="the CA of the members' certificates: no others are accepted")
     add(
         "--peer-client-cert-auth",
@@ -152,12 +152,12 @@ def parser() -> argparse.ArgumentParser:
     add(
         "--strict-reconfig-check",
         **_switch(True),
-        help="refuse membership changes that would cost the quorum (default: true)",
+        help="reject membership changes that would cause quorum loss (default: true)",
     )
     add(
         "--lease-reads",
         **_switch(),
-        help="the leader answers reads without asking the others, for half an election timeout after they answered: "
+        help="the leader serves reads without a quorum check, for half an election timeout after the last one: "
         "faster, but reads can be stale if a clock runs at the wrong speed; set it on all members or on none "
         "(default: false)",
     )
@@ -213,7 +213,7 @@ def _tls(prefix: str, cert: Path | None, key: Path | None, ca: Path | None, ca_n
     if cert is None and key is None and ca is None:
         return None
     if cert is None or key is None or (ca is None and ca_needed):
-        raise ValueError(f"--{prefix}cert-file, --{prefix}key-file and --{prefix}trusted-ca-file go together")
+        raise ValueError(f"--{prefix}cert-file, --{prefix}key-file and --{prefix}trusted-ca-file must be set together")
     return TLS(cert, key, ca or cert, mutual=ca is not None)
 
 
@@ -232,8 +232,8 @@ def _progress_interval_s(text: str) -> float:
 
 def main() -> None:
     """Run until SIGTERM."""
-    accepted = parser()
-    flags = accepted.parse_args([*from_environment(accepted), *sys.argv[1:]])
+    arg_parser = parser()
+    flags = arg_parser.parse_args([*from_environment(arg_parser), *sys.argv[1:]])
     configure_logging("raftstore", flags.log_format, flags.log_level)
     # With the default of 5 ms the log thread could wait that long for the interpreter lock after every fdatasync.
     sys.setswitchinterval(0.0005)

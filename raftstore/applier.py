@@ -1,4 +1,4 @@
-"""The effects of committed log entries on a member: they change its data and membership, and answer their proposers."""
+"""Apply committed log entries to a member's data and membership, and respond to their proposers."""
 
 import logging
 from collections.abc import Sequence
@@ -46,33 +46,33 @@ class Applier:
         self._election_timeout_s = election_timeout_s
 
     def apply(self, entries: Sequence[Entry]) -> None:
-        """Apply a batch. The events of the whole batch go to the watchers before the proposers are answered."""
+        """Apply a batch. Watchers get the events of the whole batch before the proposers get their responses."""
         events: list[Event] = []
-        answers: list[tuple[Waiter, Any]] = []
+        results: list[tuple[Waiter, Any]] = []
         for entry in entries:
             if not entry.data:
                 self._state_machine.note_applied(entry.index, entry.term)
-                self._began_term(entry.term)
+                self._on_term_started(entry.term)
                 continue
             if entry.kind is EntryKind.CONF_CHANGE:
                 waiter, outcome = self._apply_change(entry)
             else:
                 waiter, outcome = self._apply_command(entry, events)
             if waiter is not None:
-                answers.append((waiter, outcome))
+                results.append((waiter, outcome))
         if events:
             self._watches.publish(events)
-        for waiter, outcome in answers:
+        for waiter, outcome in results:
             waiter.answer(outcome)
 
     def _apply_command(self, entry: Entry, events: list[Event]) -> tuple[Waiter | None, Any]:
         waiter = self._proposals.take(command.id_of(entry.data))
         if waiter is not None and waiter.kind is not None:
-            kind, request, who = waiter.kind, waiter.request, waiter.who
+            kind, request, identity = waiter.kind, waiter.request, waiter.who
         else:
-            kind, _, request, who = command.decode(entry.data)
-        outcome, happened = self._state_machine.apply(entry.index, entry.term, kind, request, who)
-        events += happened
+            kind, _, request, identity = command.decode(entry.data)
+        outcome, new_events = self._state_machine.apply(entry.index, entry.term, kind, request, identity)
+        events += new_events
         if isinstance(outcome, EtcdError):
             return waiter, outcome
         self._leases.note(kind, outcome, request)
@@ -84,7 +84,7 @@ class Applier:
         header.cluster_id, header.member_id, header.raft_term = self._cluster_id, self._id, self._node.term
         return waiter, outcome
 
-    def _began_term(self, term: int) -> None:
+    def _on_term_started(self, term: int) -> None:
         """Called when the empty entry with which a leader begins its term is applied."""
         self._proposals.began_term(term)
         if self._node.role is Role.LEADER and term == self._node.term:

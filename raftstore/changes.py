@@ -36,7 +36,7 @@ async def add(member: Member, request: pb.MemberAddRequest) -> pb.MemberAddRespo
     _check_urls(member, urls)
     if request.isLearner:
         if len(member.node.conf_state.learners) >= limits.LEARNERS_MAX:
-            raise TooManyLearners("promote or remove the present learner first")
+            raise TooManyLearners("promote or remove the existing learner first")
     elif member.config.strict_reconfig_check:
         _check_started(member, _started_voters(member), len(_voters(member)) + 1)
         _check_connected(member)
@@ -62,10 +62,10 @@ async def promote(member: Member, request: pb.MemberPromoteRequest) -> pb.Member
     """Make a learner a voter. Raises LearnerNotReady unless it has nearly all of the log."""
     member.state_machine.membership.get(request.ID)
     if request.ID not in member.node.conf_state.learners:
-        raise NotALearner(f"{request.ID:x} has a vote already")
+        raise NotALearner(f"{request.ID:x} is already a voting member")
     progress = member.node.progress.get(request.ID)
     if progress is None or progress.match < _CAUGHT_UP * member.node.log.last_index:
-        raise LearnerNotReady(f"{request.ID:x} lacks too much of the log")
+        raise LearnerNotReady(f"{request.ID:x} is too far behind the leader")
     if member.config.strict_reconfig_check:
         _check_started(member, _started_voters(member) | {request.ID}, len(_voters(member)) + 1)
     members = await member.propose_change(ConfChange((Change(ChangeType.ADD_VOTER, request.ID),)))
@@ -131,4 +131,4 @@ def _check_quorum_without(member: Member, id: MemberId) -> None:
     """Raise Unhealthy if removing a connected member leaves no quorum of connected ones."""
     working = {other for other in _voters(member) if other == member.id or member.peers.connected(other)}
     if id in working and len(working) - 1 < 1 + (len(_voters(member)) - 1) // 2:
-        raise Unhealthy("without it too few members are connected")
+        raise Unhealthy("too few members would be connected after the removal")

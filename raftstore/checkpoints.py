@@ -19,7 +19,7 @@ log = logging.getLogger(__name__)
 
 
 class Room:
-    """Repeats the disk operations of one member while its disk is full."""
+    """Retries a member's disk operations while its disk is full."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
@@ -27,7 +27,7 @@ class Room:
 
     @property
     def trouble(self) -> str:
-        """A sentence for clients while an operation waits for space; else empty."""
+        """A message for clients while an operation waits for space; otherwise empty."""
         return f"{DISK_FULL}: writes wait for space in {self._directory}" if self._waiting else ""
 
     async def until_written(
@@ -49,7 +49,7 @@ class Room:
                 except DiskFull as err:
                     if not has_failed:
                         has_failed, self._waiting = True, self._waiting + 1
-                        log.error("the disk is full or read-only: writes wait", extra={"cause": str(err)})
+                        log.error("the disk is full or read-only: writes are blocked", extra={"cause": str(err)})
                 if full is not None:
                     await full()
                 await asyncio.sleep(limits.DISK_FULL_RETRY_S)
@@ -129,16 +129,16 @@ class Checkpoints:
             index, term = state_machine.applied_index, state_machine.applied_term
             conf_state = state_machine.membership.conf_state
             state_machine.before_checkpoint()
-            taken = backend.take_checkpoint()
-            write = partial(asyncio.get_running_loop().run_in_executor, self._thread, backend.write, taken)
+            checkpoint = backend.take_checkpoint()
+            write = partial(asyncio.get_running_loop().run_in_executor, self._thread, backend.write, checkpoint)
             await self._room.until_written(write(), write)
             backend.finish_checkpoint()
             if conf_state is not None:
                 self.latest = Snapshot(index, term, conf_state)
-        _forget_log(node, min(index, node.log.applied))
+        _compact_log(node, min(index, node.log.applied))
         trim = partial(self._log.trim, index)
         await self._room.until_written(trim(), trim)
-        log.debug("wrote a checkpoint", extra={"applied": index, "records": len(taken.records)})
+        log.debug("wrote a checkpoint", extra={"applied": index, "records": len(checkpoint.records)})
 
     async def copy(self, file: IO[bytes]) -> None:
         """Write a copy of the last checkpoint into an empty file. Raises StorageError.
@@ -160,7 +160,7 @@ class Checkpoints:
             copying.result()
 
 
-def _forget_log(node: Node, index: Index) -> None:
+def _compact_log(node: Node, index: Index) -> None:
     """Drop log entries up to ``index``, except for recent ones that lagging members may still need."""
     raft_log = node.log
     if len(node.conf_state.members) > 1:

@@ -36,11 +36,11 @@ RETRY_DELAY_S = 0.1
 """Pause in seconds before a retry."""
 
 PROGRESS_ID = -1
-"""The watch id of an answer to a progress request."""
+"""The watch id of the response to a progress request."""
 
 SILENCE_S = 0.3
-"""How long to wait for the history of a key that is gone, after the store has answered a progress request. raftstore
-has sent everything by then, but etcd 3.4 answers first and then reads its history, every 0.1 s."""
+"""How long to wait for the history of a deleted key, after the store has responded to a progress request. raftstore has
+sent everything by then, but etcd 3.4 responds first and then reads its history, every 0.1 s."""
 
 HAS_LEADER = (("hasleader", "true"),)
 """Metadata that makes a call fail at once, rather than hang, on a member without a leader."""
@@ -77,9 +77,9 @@ def op_delete(key: bytes, range_end: bytes = b"", prev_kv: bool = False) -> pb.R
     return pb.RequestOp(request_delete_range=pb.DeleteRangeRequest(key=key, range_end=range_end, prev_kv=prev_kv))
 
 
-_ONE_MEMBER = (*ONE_OF_SEVERAL, ("grpc.http2.max_pings_without_data", 2))
+_MEMBER_CHANNEL_OPTIONS = (*ONE_OF_SEVERAL, ("grpc.http2.max_pings_without_data", 2))
 """Options of a channel to one of several members. etcd closes a connection on which it has sent nothing during four
-quick pings, so an idle channel stops after two. The next call starts them again, and notices a silent member."""
+quick pings, so an idle channel stops after two. The next call restarts them, and detects an unresponsive member."""
 
 
 class _Endpoint:
@@ -87,7 +87,7 @@ class _Endpoint:
 
     def __init__(self, address: str, tls: TLS | None, is_alone: bool) -> None:
         self.address = address
-        self.channel: Any = Channel(address, tls) if is_alone else open_channel(address, tls, _ONE_MEMBER)
+        self.channel: Any = Channel(address, tls) if is_alone else open_channel(address, tls, _MEMBER_CHANNEL_OPTIONS)
         self.kv = rpc.KVStub(self.channel)
         self.watch = rpc.WatchStub(self.channel)
         self.lease = rpc.LeaseStub(self.channel)
@@ -178,7 +178,7 @@ class Client:
     ) -> pb.TxnResponse:
         """Run ``success`` if all of ``compare`` hold, else ``failure``, atomically.
 
-        ``.succeeded`` says which one ran.
+        ``.succeeded`` reports which one ran.
         """
         return await self._write(lambda e: e.kv.Txn, pb.TxnRequest(compare=compare, success=success, failure=failure))
 
@@ -194,11 +194,11 @@ class Client:
         return await self._write(lambda e: e.lease.LeaseGrant, pb.LeaseGrantRequest(TTL=ttl, ID=id))
 
     async def lease_revoke(self, id: int) -> pb.LeaseRevokeResponse:
-        """End a lease and delete its keys. Raises LeaseNotFound."""
+        """Revoke a lease and delete its keys. Raises LeaseNotFound."""
         return await self._write(lambda e: e.lease.LeaseRevoke, pb.LeaseRevokeRequest(ID=id))
 
     async def lease_keep_alive_once(self, id: int) -> pb.LeaseKeepAliveResponse:
-        """Renew a lease for its full TTL. Raises LeaseNotFound if it has ended."""
+        """Renew a lease for its full TTL. Raises LeaseNotFound if it has expired or was revoked."""
         response = await self._read(lambda e: _keep_alive_once(e), pb.LeaseKeepAliveRequest(ID=id))
         if response.TTL <= 0:
             raise errors.LeaseNotFound(f"lease {id:x} is gone")
@@ -218,10 +218,10 @@ class Client:
     # -- Maintenance and cluster ---------------------------------------------------------------------------------
 
     async def disk_trouble(self, timeout_s: float) -> str:
-        """The member's message while it waits for space on its disk; empty otherwise, and without an answer in time."""
+        """Return the member's message while it waits for disk space; empty otherwise, or if the request times out."""
         try:
             async with asyncio.timeout(timeout_s):
-                return next((each for each in (await self.status()).errors if each.startswith(errors.DISK_FULL)), "")
+                return next((text for text in (await self.status()).errors if text.startswith(errors.DISK_FULL)), "")
         except (errors.EtcdError, TimeoutError):
             return ""
 
@@ -278,7 +278,7 @@ class Client:
         """Watch ``[key, range_end)`` from ``start_revision`` (0: from now) until the caller stops iterating.
 
         Yields the ``created`` response first, then events and progress notifications. A progress notification has no
-        events; it says that all events up to ``header.revision`` have been delivered. After a lost connection the watch
+        events; it means that all events up to ``header.revision`` were delivered. After a lost connection the watch
         resumes without gaps or repetitions. Use ``contextlib.aclosing`` to end the call at once when leaving early.
 
         Raises Compacted if the history is gone (list again), or WatchCanceled with the store's reason.
@@ -304,7 +304,7 @@ class Client:
             except grpc.aio.AioRpcError as err:
                 if err.code() not in _WATCH_RETRIED:
                     raise from_wire(err.code(), err.details() or "") from err
-                self._leave(endpoint)
+                self._fail_over(endpoint)
             await asyncio.sleep(RETRY_DELAY_S)
 
     async def history(self, key: bytes, start_revision: int) -> list[Event]:
@@ -320,12 +320,12 @@ class Client:
         call = self._endpoint.watch.Watch(metadata=HAS_LEADER, timeout=self._timeout_s)
         try:
             create = pb.WatchCreateRequest(key=key, start_revision=start_revision)
-            await call.write(pb.WatchRequest(create_request=self._outward(create)))
+            await call.write(pb.WatchRequest(create_request=self._add_namespace(create)))
             await call.write(pb.WatchRequest(progress_request=pb.WatchProgressRequest()))
             silence_s = None
-            while (response := await _heard(call, silence_s)) is not None:
+            while (response := await _read_response(call, silence_s)) is not None:
                 _raise_if_canceled(response)
-                events += self._inward(response).events
+                events += self._strip_namespace(response).events
                 if last and events and events[-1].kv.mod_revision >= last:
                     break
                 if response.watch_id == PROGRESS_ID and not last:
@@ -339,10 +339,10 @@ class Client:
     async def _watch_once(self, create: pb.WatchCreateRequest) -> AsyncGenerator[pb.WatchResponse, None]:
         call = self._endpoint.watch.Watch(metadata=HAS_LEADER, wait_for_ready=len(self._endpoints) == 1)
         try:
-            await call.write(pb.WatchRequest(create_request=self._outward(create)))
+            await call.write(pb.WatchRequest(create_request=self._add_namespace(create)))
             while (response := await call.read()) is not grpc.aio.EOF:
                 _raise_if_canceled(response)
-                yield self._inward(response)
+                yield self._strip_namespace(response)
         finally:
             call.cancel()
 
@@ -352,13 +352,13 @@ class Client:
     def _endpoint(self) -> _Endpoint:
         return self._endpoints[self._current]
 
-    def _outward(self, request: Any) -> Any:
+    def _add_namespace(self, request: Any) -> Any:
         return request if self._namespace is None else self._namespace.outward(request)
 
-    def _inward(self, answer: Any) -> Any:
-        return answer if self._namespace is None else self._namespace.inward(answer)
+    def _strip_namespace(self, response: Any) -> Any:
+        return response if self._namespace is None else self._namespace.inward(response)
 
-    def _leave(self, failed: _Endpoint) -> None:
+    def _fail_over(self, failed: _Endpoint) -> None:
         """Go to the next endpoint, unless another call has done so: two steps could lead back to the failed one."""
         if failed is self._endpoint:
             self._current = (self._current + 1) % len(self._endpoints)
@@ -376,20 +376,20 @@ class Client:
         repeatable: Callable[[grpc.aio.AioRpcError], bool],
     ) -> Any:
         """Call ``method``, and retry on other endpoints while they are unavailable and the error is ``repeatable``."""
-        loop, request = asyncio.get_running_loop(), self._outward(request)
+        loop, request = asyncio.get_running_loop(), self._add_namespace(request)
         deadline = loop.time() + self._timeout_s
         cause: grpc.aio.AioRpcError | None = None
         while True:
             remaining_s, endpoint = deadline - loop.time(), self._endpoint
             try:
-                return self._inward(await method(endpoint)(request, timeout=remaining_s))
+                return self._strip_namespace(await method(endpoint)(request, timeout=remaining_s))
             except grpc.aio.AioRpcError as err:
                 unavailable = err.code() is grpc.StatusCode.UNAVAILABLE
                 if unavailable:
-                    self._leave(endpoint)  # the next attempt, by this call or its caller, uses another endpoint
+                    self._fail_over(endpoint)  # the next attempt, by this call or its caller, uses another endpoint
                 if not (unavailable and repeatable(err)) or remaining_s <= RETRY_DELAY_S:
                     is_late = err.code() is grpc.StatusCode.DEADLINE_EXCEEDED and repeatable(err)
-                    # The cause of the retries says more than the timeout.
+                    # The cause of the retries is more informative than the timeout.
                     reported = cause if cause and is_late else err
                     raise from_wire(reported.code(), reported.details() or "") from err
                 cause = err
@@ -403,7 +403,7 @@ def _keep_alive_once(endpoint: _Endpoint) -> Callable[..., Awaitable[pb.LeaseKee
             await call.write(request)
             response = await call.read()
             if response is grpc.aio.EOF:
-                raise errors.Unavailable("the keepalive stream ended without an answer")
+                raise errors.Unavailable("the keepalive stream ended without a response")
             return response
         finally:
             call.cancel()
@@ -411,8 +411,8 @@ def _keep_alive_once(endpoint: _Endpoint) -> Callable[..., Awaitable[pb.LeaseKee
     return once
 
 
-async def _heard(call: Any, silence_s: float | None) -> pb.WatchResponse | None:
-    """The next response of a watch; None if it ends, or nothing comes for ``silence_s``."""
+async def _read_response(call: Any, silence_s: float | None) -> pb.WatchResponse | None:
+    """Return the next response of a watch; None if it ends, or nothing arrives for ``silence_s``."""
     try:
         async with asyncio.timeout(silence_s):
             response = await call.read()

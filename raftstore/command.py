@@ -15,8 +15,8 @@ from protos.etcd import rpc_pb2 as pb
 from raftstore.auth.identity import ANONYMOUS, Identity
 
 _HEAD = Struct("<BQ")
-_WHO = Struct("<qH")
-_HAS_WHO = 0x80
+_IDENTITY = Struct("<qH")
+_HAS_IDENTITY = 0x80
 
 
 class Kind(IntEnum):
@@ -84,11 +84,11 @@ class Command(NamedTuple):
 
 
 def encode(kind: Kind, id: int, request: bytes, who: Identity = ANONYMOUS) -> bytes:
-    """Encode a command as entry data. The proposer recognises its entry by ``id`` when it is applied."""
+    """Encode a command as entry data. The proposer recognizes its entry by ``id`` when it is applied."""
     if who is ANONYMOUS:
         return _HEAD.pack(kind, id) + request
     user = who.user.encode()
-    return b"".join((_HEAD.pack(kind | _HAS_WHO, id), _WHO.pack(who.revision, len(user)), user, request))
+    return b"".join((_HEAD.pack(kind | _HAS_IDENTITY, id), _IDENTITY.pack(who.revision, len(user)), user, request))
 
 
 def id_of(data: bytes) -> int:
@@ -100,12 +100,12 @@ def decode(data: bytes) -> Command:
     """Decode a command. Raises ValueError for a kind of a newer version."""
     number, id = _HEAD.unpack_from(data)
     who, start = ANONYMOUS, _HEAD.size
-    if number & _HAS_WHO:
-        revision, size = _WHO.unpack_from(data, start)
-        start += _WHO.size
+    if number & _HAS_IDENTITY:
+        revision, size = _IDENTITY.unpack_from(data, start)
+        start += _IDENTITY.size
         who = Identity(data[start : start + size].decode(), revision)
         start += size
-    kind = Kind(number & ~_HAS_WHO)
+    kind = Kind(number & ~_HAS_IDENTITY)
     request = REQUESTS[kind]()
     request.ParseFromString(data[start:])
     return Command(kind, id, request, who)

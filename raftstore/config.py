@@ -44,8 +44,8 @@ class Config:
     """Whether the common name in a client's certificate is its user name."""
     peer_tls: TLS | None = None
     lease_reads: bool = False
-    """Whether the leader answers reads without asking the others, for half an election timeout after a quorum answered
-    it."""
+    """Whether the leader serves reads without a quorum check, for half an election timeout after a quorum last
+    responded to it."""
     strict_reconfig_check: bool = True
     compare_interval_s: float = limits.HASH_COMPARE_INTERVAL_S
     """How often the leader compares the hash of its data with the other members' hashes."""
@@ -61,7 +61,7 @@ class Config:
         """Raise ValueError, naming the flag, for settings that cannot work."""
         members = self.members()
         if len(members) > 1 and not self.listen_peer_urls:
-            raise ValueError("--initial-cluster lists several members: give --listen-peer-urls, so that they can meet")
+            raise ValueError("--initial-cluster lists several members: set --listen-peer-urls so that they can connect")
         if not has_log(self.data_dir / "member" / "wal"):  # a log has the identity, even if URLs changed
             self._check_own(members)
         if self.election_timeout_ms < 5 * self.heartbeat_interval_ms:
@@ -78,7 +78,7 @@ class Config:
         if sorted(members[self.name]) != sorted(self.initial_advertise_peer_urls):
             raise ValueError(
                 f"--initial-cluster gives {self.name} the peer URLs {','.join(members[self.name])}, "
-                f"but --initial-advertise-peer-urls says {','.join(self.initial_advertise_peer_urls)}"
+                f"but --initial-advertise-peer-urls is {','.join(self.initial_advertise_peer_urls)}"
             )
 
     def compaction(self) -> Policy | None:
@@ -104,13 +104,13 @@ class Config:
             return SimpleTokens(time.monotonic, self.auth_token_ttl_s)
         if kind != "jwt":
             raise ValueError(f"--auth-token: {kind!r} is neither simple nor jwt")
-        from raftstore.auth.jwt import TTL_S, JWTTokens, read_signer  # here, since its cryptography is large
+        from raftstore.auth.jwt import TTL_S, JWTTokens, read_signer  # imported lazily: cryptography is large
 
         try:
-            named = dict(option.split("=", 1) for option in options)
-            files = (Path(named[key]) if key in named else None for key in ("pub-key", "priv-key"))
-            ttl_s = duration_s(named["ttl"]) if "ttl" in named else TTL_S
-            return JWTTokens(read_signer(named.get("sign-method", ""), *files), time.time, ttl_s)
+            settings = dict(option.split("=", 1) for option in options)
+            files = (Path(settings[key]) if key in settings else None for key in ("pub-key", "priv-key"))
+            ttl_s = duration_s(settings["ttl"]) if "ttl" in settings else TTL_S
+            return JWTTokens(read_signer(settings.get("sign-method", ""), *files), time.time, ttl_s)
         except ValueError as err:
             raise ValueError(f"--auth-token: {err}") from err
 
@@ -126,7 +126,7 @@ class Config:
 
     def _check_urls(self, urls: tuple[str, ...], flag: str, tls: TLS | None, prefix: str) -> None:
         if "https" in {check_url(url, flag) for url in urls} and tls is None:
-            raise ValueError(f"{flag} has an https URL: give {prefix}cert-file and {prefix}key-file")
+            raise ValueError(f"{flag} has an https URL: set {prefix}cert-file and {prefix}key-file")
 
     def members(self) -> dict[str, list[str]]:
         """Peer URLs by member name, from ``initial_cluster``. If that is empty, only this member."""

@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 
 class Report(NamedTuple):
-    """One member's answer to HashKV."""
+    """One member's response to HashKV."""
 
     member_id: int
     revision: int
@@ -28,6 +28,6 @@ def suspects(reports: Iterable[Report]) -> set[int]:
         votes = Counter(report.hash for report in group)
         if len(votes) > 1:
             winner, count = votes.most_common(1)[0]
-            right = winner if 2 * count > len(group) else None
-            suspects |= {report.member_id for report in group if report.hash != right}
+            majority_hash = winner if 2 * count > len(group) else None
+            suspects |= {report.member_id for report in group if report.hash != majority_hash}
     return suspects

@@ -1,6 +1,6 @@
-"""The loop around a consensus core: carries out the core's ``Ready`` work in the required order.
+"""The loop around a consensus core: processes the core's ``Ready`` work in the required order.
 
-The store's member and ``raftstore.replicated`` share it. The order is that of ``raft/node.py``, with two optimisations
+The store's member and ``raftstore.replicated`` share it. The order is that of ``raft/node.py``, with two optimizations
 that it allows: entries are sent to the other members before this member's disk has them, and committed entries are
 applied while the disk writes.
 """
@@ -55,8 +55,8 @@ class Driver:
         self._notice: asyncio.TimerHandle | None = None
 
     async def run(self) -> None:
-        """Carry out the core's work until cancelled."""
-        node, shell, stood = self._node, self._shell, False
+        """Process the core's work until cancelled."""
+        node, shell, campaigned = self._node, self._shell, False
         try:
             while True:
                 self._wake.clear()
@@ -67,8 +67,8 @@ class Driver:
                 shell.answer_reads(node.take_read_states())
                 shell.note_leader()
                 self._note_commit()
-                if not stood and node.conf_state.voters == {node.id}:
-                    stood = True
+                if not campaigned and node.conf_state.voters == {node.id}:
+                    campaigned = True
                     node.campaign()  # a lone voter need not wait for an election timeout
                     continue
                 await self._wake.wait()
@@ -79,7 +79,7 @@ class Driver:
     def stir(self) -> None:
         """Call this after any input to the core.
 
-        All inputs within one turn of the event loop are processed together.
+        All inputs within one iteration of the event loop are processed together.
         """
         if not self._waits_for_disk:
             self._wake.set()
@@ -108,7 +108,7 @@ class Driver:
         self._node.advance(ready)
 
     async def _meanwhile(self, work: Awaitable[None]) -> None:
-        """Wait for the disk. Meanwhile ``stir`` flushes the messages and reads that need not wait."""
+        """Wait for the disk. In the meantime ``notify`` flushes the messages and reads that need not wait."""
         self._waits_for_disk = True
         await work
         self._waits_for_disk = False

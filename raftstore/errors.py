@@ -141,7 +141,7 @@ class TooManyRequests(ResourceExhausted):
 
 
 class NotFound(EtcdError):
-    """The named thing does not exist."""
+    """The named object does not exist."""
 
 
 class LeaseNotFound(NotFound):
@@ -277,11 +277,11 @@ class MissingLeader(EtcdError):
 
 
 class SessionExpired(EtcdError):
-    """The lease of the waiting client has ended."""
+    """The lease of the waiting client has expired."""
 
 
 class Unavailable(EtcdError):
-    """The store cannot answer now. Reads can be repeated; a write may or may not have been applied."""
+    """The store cannot respond now. Reads can be retried; a write may or may not have been applied."""
 
 
 class NoLeader(Unavailable):
@@ -297,7 +297,7 @@ class Stopped(Unavailable):
 
 
 class RequestTimeout(Unavailable):
-    """No answer in time."""
+    """The request timed out."""
 
 
 class Unhealthy(Unavailable):
@@ -309,7 +309,7 @@ class MemberRemoved(OSError):
 
 
 class JoinRefused(OSError):
-    """The cluster to join does not accept this member or cannot be reached. The message says which."""
+    """The cluster to join does not accept this member or is unreachable. The message states which."""
 
 
 class StorageError(OSError):

@@ -1,6 +1,6 @@
 """Find the identity of a member whose data directory is empty: an initial member, or one that joins a cluster.
 
-A joining member asks the others, at the peer URLs in ``--initial-cluster``, for the list of members. It finds its own
+A joining member requests the member list from the others, at the peer URLs in ``--initial-cluster``. It finds its own
 entry by its peer URLs.
 """
 
@@ -21,12 +21,12 @@ from raftstore.raft.types import MemberId
 from raftstore.wal.wal import Identity
 
 _TIMEOUT_S = 5.0
-_GLANCE_S = 1.0
-"""How long an initial member waits on its first start for answers of members that may be running already."""
+_BOOTSTRAP_PROBE_TIMEOUT_S = 1.0
+"""How long an initial member waits on its first start for responses from members that may already be running."""
 
 
 class Known(NamedTuple):
-    """A member's answer about its cluster."""
+    """A member's view of its cluster."""
 
     cluster_id: int
     members: Sequence[Member]
@@ -47,9 +47,9 @@ async def find_origin(config: Config, log_directory: Path) -> Identity:
     if config.initial_cluster_state == "existing":
         return _find_self(config, await find_members(config))
     if len(config.members()) > 1:
-        known = await _ask_others(config, _GLANCE_S, lambda known: _has_run(own, known))
+        known = await _query_peers(config, _BOOTSTRAP_PROBE_TIMEOUT_S, lambda known: _has_run(own, known))
         if known is not None:
-            _check_unknown(config, own, known)
+            _check_not_bootstrapped(config, own, known)
     return own
 
 
@@ -59,11 +59,11 @@ def _find_self(config: Config, known: Known) -> Identity:
         urls = ",".join(sorted(config.initial_advertise_peer_urls))
         raise JoinRefused(f"the cluster has no member with the peer URLs {urls}: add it first (etcdctl member add)")
     own = Identity(known.cluster_id, id)
-    _check_unknown(config, own, known)
+    _check_not_bootstrapped(config, own, known)
     return own
 
 
-def _check_unknown(config: Config, own: Identity, known: Known) -> None:
+def _check_not_bootstrapped(config: Config, own: Identity, known: Known) -> None:
     """Refuse to start a member that ran before and lost its directory.
 
     It may have voted, so it must not start again under the same id.
@@ -71,7 +71,7 @@ def _check_unknown(config: Config, own: Identity, known: Known) -> None:
     if _has_run(own, known):
         raise JoinRefused(
             f"member {own.member_id:x} has already been bootstrapped, but --data-dir {config.data_dir} is empty: "
-            f"remove it from the cluster, add it anew, and start it with --initial-cluster-state existing"
+            f"remove it from the cluster, add it again, and start it with --initial-cluster-state existing"
         )
 
 
@@ -84,35 +84,35 @@ def _has_run(own: Identity, known: Known) -> bool:
 async def find_members(config: Config) -> Known:
     """The members of the cluster that this one joins. Raises JoinRefused if none can be reached."""
     urls = config.initial_advertise_peer_urls
-    known = await _ask_others(config, _TIMEOUT_S, lambda known: known.id_at(urls) is not None)
+    known = await _query_peers(config, _TIMEOUT_S, lambda known: known.id_at(urls) is not None)
     if known is None:
         raise JoinRefused(
-            "no other member of --initial-cluster can be asked who belongs to the cluster: start this one once they run"
+            "cannot get the member list from any other member of --initial-cluster: start this one once they run"
         )
     return known
 
 
-async def _ask_others(config: Config, timeout_s: float, tells: Callable[[Known], bool]) -> Known | None:
-    """The first answer for which ``tells`` holds, or else any answer: members that lag may not know of this one yet."""
+async def _query_peers(config: Config, timeout_s: float, accept: Callable[[Known], bool]) -> Known | None:
+    """Return the first response that ``accept`` accepts, or else any: lagging members may not know this one yet."""
     urls = [url for name, urls in config.members().items() if name != config.name for url in urls]
-    asking = [asyncio.create_task(_ask(config, url, timeout_s)) for url in urls]
+    tasks = [asyncio.create_task(_query_peer(config, url, timeout_s)) for url in urls]
     known = None
     try:
-        for answer in asyncio.as_completed(asking):
-            known = await answer or known
-            if known is not None and tells(known):
+        for pending in asyncio.as_completed(tasks):
+            known = await pending or known
+            if known is not None and accept(known):
                 break
         return known
     finally:
-        for task in asking:
+        for task in tasks:
             task.cancel()
 
 
-async def _ask(config: Config, url: str, timeout_s: float) -> Known | None:
+async def _query_peer(config: Config, url: str, timeout_s: float) -> Known | None:
     try:
         async with open_peer(config, url) as channel:
-            answer = await rpc.RaftStub(channel).Members(pb.MembersRequest(), timeout=timeout_s)
+            response = await rpc.RaftStub(channel).Members(pb.MembersRequest(), timeout=timeout_s)
     except grpc.aio.AioRpcError:
         return None
-    members = [Member.FromString(data) for data in answer.members]
-    return Known(answer.cluster_id, members) if members else None
+    members = [Member.FromString(data) for data in response.members]
+    return Known(response.cluster_id, members) if members else None

@@ -1,8 +1,8 @@
 """Leases: the replicated state, equal on every member, and the deadlines that the leader keeps.
 
 ``Lessor`` changes only by applied log entries. ``Deadlines`` is local to the leader; callers pass in the time. A lease
-never ends early, since a new leader starts every lease with its full TTL, or with what the last lease checkpoint says
-is left.
+never expires early, since a new leader starts every lease with its full TTL, or with the remaining TTL of its last
+checkpoint.
 """
 
 import heapq
@@ -100,70 +100,70 @@ def _fact(id: int) -> bytes:
 
 
 class Deadlines:
-    """The times at which leases end. The caller reads the clock and passes the time in seconds."""
+    """The expiry times of leases. The caller reads the clock and passes the time in seconds."""
 
     def __init__(self) -> None:
-        self._ends: dict[int, float] = {}
-        self._over: set[int] = set()
+        self._expiries: dict[int, float] = {}
+        self._pending_revocation: set[int] = set()
         """Expired leases whose revocation must be tried again."""
-        # Entries that differ from _ends are stale and skipped.
+        # Entries that differ from _expiries are stale and skipped.
         self._heap: list[tuple[float, int]] = []
 
     def renew(self, id: int, ttl_s: float, now: float) -> None:
-        """Let the lease end ``ttl_s`` after ``now``."""
-        self._over.discard(id)
-        self._set_end(id, now + ttl_s)
+        """Set the lease to expire ``ttl_s`` after ``now``."""
+        self._pending_revocation.discard(id)
+        self._set_expiry(id, now + ttl_s)
 
     def postpone(self, id: int, delay_s: float, now: float) -> None:
         """Report it as expired again after ``delay_s``.
 
         It stays expired, since a revocation with an unknown outcome may still be applied.
         """
-        self._over.add(id)
-        self._set_end(id, now + delay_s)
+        self._pending_revocation.add(id)
+        self._set_expiry(id, now + delay_s)
 
-    def _set_end(self, id: int, end: float) -> None:
-        self._ends[id] = end
+    def _set_expiry(self, id: int, end: float) -> None:
+        self._expiries[id] = end
         heapq.heappush(self._heap, (end, id))
-        if len(self._heap) > 2 * len(self._ends) + 64:
-            self._heap = [(end, lease) for lease, end in self._ends.items()]
+        if len(self._heap) > 2 * len(self._expiries) + 64:
+            self._heap = [(end, lease) for lease, end in self._expiries.items()]
             heapq.heapify(self._heap)
 
     def forget(self, id: int) -> None:
         """Remove a revoked lease."""
-        self._ends.pop(id, None)
-        self._over.discard(id)
+        self._expiries.pop(id, None)
+        self._pending_revocation.discard(id)
 
     def clear(self) -> None:
         """Remove all leases, since this member no longer leads."""
-        self._ends.clear()
-        self._over.clear()
+        self._expiries.clear()
+        self._pending_revocation.clear()
         self._heap.clear()
 
     def remaining_s(self, id: int, now: float) -> float:
-        """Seconds until the lease ends; 0 or negative if it has expired. Raises LeaseNotFound."""
-        if id not in self._ends:
+        """Seconds until the lease expires; 0 or negative if it has expired. Raises LeaseNotFound."""
+        if id not in self._expiries:
             raise LeaseNotFound(f"lease {id:x} does not exist")
-        return self._ends[id] - now if id not in self._over else 0.0
+        return self._expiries[id] - now if id not in self._pending_revocation else 0.0
 
     def expired(self, now: float) -> list[int]:
         """Leases that have expired by ``now``. Each is returned once."""
-        over = []
+        expired_ids = []
         while self._heap and self._heap[0][0] <= now:
             end, id = heapq.heappop(self._heap)
-            if self._ends.get(id) == end:
-                over.append(id)
-        return over
+            if self._expiries.get(id) == end:
+                expired_ids.append(id)
+        return expired_ids
 
     def next_end(self) -> float | None:
         """The earliest time at which ``expired`` may return something."""
-        while self._heap and self._ends.get(self._heap[0][1]) != self._heap[0][0]:
+        while self._heap and self._expiries.get(self._heap[0][1]) != self._heap[0][0]:
             heapq.heappop(self._heap)
         return self._heap[0][0] if self._heap else None
 
     def by_end(self) -> list[int]:
-        """Lease ids in the order in which they end."""
-        return sorted(self._ends, key=lambda id: (self._ends[id], id))
+        """Lease ids in order of expiry."""
+        return sorted(self._expiries, key=lambda id: (self._expiries[id], id))
 
 
 def due_checkpoints(leases: Iterable[Lease], deadlines: Deadlines, now: float) -> list[LeaseCheckpoint]:

@@ -1,4 +1,4 @@
-"""Lease expiry. Only the leader ends leases, by revocations through the log. ``lease.py`` has the rules."""
+"""Lease expiry. Only the leader expires leases, by revocations through the log. ``lease.py`` has the rules."""
 
 import asyncio
 import logging
@@ -65,7 +65,7 @@ class LeaseClock:
         return lease.ttl_s
 
     def remaining_s(self, id: int) -> float:
-        """Seconds until the lease ends.
+        """Seconds until the lease expires.
 
         Raises NotLeader, or LeaseNotFound, also for an expired lease not revoked yet.
         """
@@ -81,7 +81,7 @@ class LeaseClock:
         return bool(self._lessor.get(id).remaining_s) or id in self._checkpointed
 
     def by_end(self) -> list[int]:
-        """Lease ids in the order in which they end."""
+        """Lease ids in order of expiry."""
         return self._deadlines.by_end()
 
     # -- running -------------------------------------------------------------------------------------------------
@@ -102,7 +102,7 @@ class LeaseClock:
                         tasks.create_task(self._revoke(id), name="lease-revocation")
 
     async def _revoke(self, id: int) -> None:
-        if not self._is_over(id):
+        if not self._is_expired(id):
             return  # leadership changed while earlier leases were being revoked
         try:
             # Never forwarded: a new leader may have renewed the lease.
@@ -112,10 +112,10 @@ class LeaseClock:
             pass  # its owner has revoked it
         except EtcdError as err:
             log.warning("cannot revoke an expired lease", extra={"lease": f"{id:x}", "cause": str(err)})
-            if self._is_over(id):
+            if self._is_expired(id):
                 self._deadlines.postpone(id, 1.0, _now())
 
-    def _is_over(self, id: int) -> bool:
+    def _is_expired(self, id: int) -> bool:
         try:
             return self._deadlines.remaining_s(id, _now()) <= 0
         except LeaseNotFound:
@@ -131,8 +131,8 @@ class LeaseClock:
         """Replicate the remaining TTL of long leases, so that a new leader does not restart their full TTL."""
         leases = list(self._lessor.leases.values())
         for start in range(0, len(leases), limits.LEASE_CHECKPOINTS_MAX):
-            some = leases[start : start + limits.LEASE_CHECKPOINTS_MAX]
-            due = due_checkpoints(some, self._deadlines, _now())  # computed now: leases may have been renewed
+            batch = leases[start : start + limits.LEASE_CHECKPOINTS_MAX]
+            due = due_checkpoints(batch, self._deadlines, _now())  # computed now: leases may have been renewed
             if due:
                 await self._propose_checkpoints(due)
 

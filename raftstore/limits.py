@@ -27,7 +27,7 @@ WAL_SEGMENT_BYTES = 16 << 20
 """Size at which a log segment is preallocated. A new segment begins when it is full."""
 
 WAL_BATCH_BYTES_MAX = 4 << 20
-"""Limit for one synchronised write to the log."""
+"""Limit for one synchronous write to the log."""
 
 CHECKPOINT_BYTES = 8 << 20
 """Amount of changes in memory that triggers a checkpoint of the database."""
@@ -60,7 +60,7 @@ KEEPALIVE_INTERVAL_S = 7200.0
 """Time without traffic after which the server pings a client, as in etcd."""
 
 KEEPALIVE_TIMEOUT_S = 20.0
-"""How long a client may take to answer the ping before its connection is closed."""
+"""How long a client may take to acknowledge the ping before its connection is closed."""
 
 PEER_QUEUE_BYTES_MAX = 32 << 20
 """Unsent messages to one member. Beyond it, messages are dropped, which Raft repairs."""
@@ -75,7 +75,7 @@ PEER_SILENCE_S = 1.0
 """Time without traffic after which another member is pinged, so that a broken connection is noticed soon."""
 
 PEER_PATIENCE_S = 3.0
-"""How long a member may take to answer the ping."""
+"""How long a member may take to acknowledge the ping."""
 
 PEER_RETRY_S_MAX = 1.0
 """The longest pause between attempts to connect to a member."""

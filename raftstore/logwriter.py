@@ -1,9 +1,9 @@
 """Writes to the log, either on a thread of their own or directly on the event loop if the disk is fast.
 
 Passing a write to the thread and getting its result back costs some 100 µs of wake-ups, or several milliseconds on a
-busy machine. Meanwhile both threads compete for the interpreter lock. Therefore, if the disk was fast recently, writes
-are done on the event loop: all but very large ones on a lone member, and only small ones in a cluster, where the loop
-also has messages of other members to handle. The thread does all other writes, and the next batch gathers meanwhile.
+busy host. Meanwhile both threads compete for the interpreter lock. Therefore, if the disk was fast recently, writes are
+done on the event loop: all but very large ones in a single-member cluster, and otherwise only small ones, because the
+loop also handles messages of other members. The thread does all other writes, while the next batch accumulates.
 """
 
 import asyncio
@@ -17,15 +17,15 @@ from raftstore.raft.types import Entry, HardState, Index
 from raftstore.wal.wal import Wal
 
 QUICK_S = 0.003
-"""A disk whose average synchronised write takes less than this is written on the event loop."""
+"""A disk whose average synchronous write takes less than this is written on the event loop."""
 HICCUP_S = 0.005
-"""Any disk is slow now and then: a longer write enters the average with this value, unless it is a stall."""
+"""Any disk is occasionally slow: a longer write enters the average with this value, unless it is a stall."""
 STALL_S = 0.05
 """A write that takes longer than this is a stall and counts fully. The next dozens of writes then go to the thread."""
 SMALL_ENTRIES = 4
 SMALL_BYTES = 16 << 10
 LONE_BYTES = 256 << 10
-"""The largest write that a lone member does on the event loop."""
+"""The largest write that a single-member cluster does on the event loop."""
 _WEIGHT = 1 / 16
 
 
@@ -45,7 +45,7 @@ class LogWriter:
         self, hard_state: HardState | None, entries: Sequence[Entry], log_start: Index | None = None
     ) -> "asyncio.Future[None] | None":
         """See ``Wal.append``. Returns None if the write is done, or a future if the thread does it."""
-        if self._suits_loop(entries, log_start):
+        if self._can_write_inline(entries, log_start):
             try:
                 self._append(hard_state, entries, log_start)
                 return None
@@ -57,7 +57,7 @@ class LogWriter:
         """See ``Wal.trim``."""
         await self._submit(self._wal.trim, index)
 
-    def _suits_loop(self, entries: Sequence[Entry], log_start: Index | None) -> bool:
+    def _can_write_inline(self, entries: Sequence[Entry], log_start: Index | None) -> bool:
         bytes_max = LONE_BYTES if self.alone else SMALL_BYTES
         return (
             not self._under_way

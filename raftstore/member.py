@@ -1,15 +1,15 @@
-"""One member of the cluster: its parts, how they are connected, and the operations for clients. Read this first.
+"""One member of the cluster: its components, their wiring, and the client operations. Read this first.
 
 ::
 
     clients ─► proposals ─► core (raft/) ─► driver ─► log, peers
                   ▲                           │
-                  └── answers ◄── machine ◄───┘ committed entries
+                  └─ results ◄─ state machine ┘ committed entries
 
 This module connects the consensus core to threads and clocks. There are three threads. All state belongs to the event
-loop. The log thread writes each batch of proposals with one synchronised write, while the next batch gathers. The
-storage thread writes the database. Acknowledged means durable: a proposal is applied and answered only after its log
-entry is on disk.
+loop. The log thread writes each batch of proposals with one synchronous write, while the next batch accumulates. The
+storage thread writes the database. Acknowledged means durable: a proposal is applied and acknowledged only after its
+log entry is on disk.
 """
 
 import asyncio
@@ -99,7 +99,7 @@ class Member:
         resources.callback(self.backend.close)
         for created in (directory / "db", directory, config.data_dir):
             sync_directory(created)
-        # The threads come last in ``resources``, so that they end before the files that they use are closed.
+        # The threads come last in ``resources``, so that they stop before the files that they use are closed.
         self._log = LogWriter(self._wal, resources.enter_context(ThreadPoolExecutor(1, "raft-log")))
         storage_thread = resources.enter_context(ThreadPoolExecutor(1, "storage"))
 
@@ -108,7 +108,7 @@ class Member:
         self.store, self.lessor = self.state_machine.store, self.state_machine.lessor
         self.watches = WatchHub(self.store)
         self.replay = asyncio.Lock()
-        """Allows only one watch stream per turn of the event loop to replay history, since a thousand may want to."""
+        """Allows only one watch stream per event loop iteration to replay history, since a thousand may need to."""
         self.room = Room(config.data_dir)
         self.checkpoints = Checkpoints(self.state_machine, self._log, storage_thread, self.room)
         self.node = recover(config, self._wal, self.state_machine, lambda: self.checkpoints.latest)
@@ -118,9 +118,9 @@ class Member:
         self.leases = LeaseClock(self.lessor, self.propose_here)
 
         self.identity = raft_pb2.Identity(cluster_id=self.cluster_id, member_id=self.id)
-        copy, stir = self.checkpoints.copy, self._driver.stir
+        copy, notify = self.checkpoints.copy, self._driver.stir
         self.neighbours = Neighbours(
-            config, self.identity, self.node, self.state_machine, self._log, copy, stir, self.fail
+            config, self.identity, self.node, self.state_machine, self._log, copy, notify, self.fail
         )
         self.peers = self.neighbours.peers
         self._applier = Applier(
@@ -146,8 +146,8 @@ class Member:
         self.streams: set[asyncio.Task[Any]] = set()
         """Tasks of client streams, which would not end by themselves."""
         self.draining = False
-        self._aside = False
-        """Whether this member has stepped aside because its disk is full."""
+        self._suspended = False
+        """Whether this member has stopped serving because its disk is full."""
 
     @property
     def born(self) -> bool:
@@ -197,10 +197,10 @@ class Member:
         self.neighbours.delete_old_snapshots()
 
     def _is_idle(self) -> bool:
-        """Whether nobody waits for ticks: neither other members nor a write."""
+        """Whether ticks are unnecessary: there are no other members and no pending writes."""
         return self.leads and self.node.conf_state.members == {self.id} and not self._proposals
 
-    def _keep_lease(self) -> None:
+    def _sync_lease_clock(self) -> None:
         """Bring the core's clock up to date before it decides about reads, since a leader's lease depends on it."""
         if self.config.lease_reads:
             self._ticker.catch_up()
@@ -259,7 +259,7 @@ class Member:
     def submit(self, kind: Kind, request: Any, encoded: bytes, who: Identity, answer: Answer) -> None:
         """Like ``propose``, without waiting: ``answer`` is called with the response or the error.
 
-        ``encoded`` is the serialised ``request``.
+        ``encoded`` is the serialized ``request``.
         """
         self._proposals.enter(kind, request, encoded, who, answer)
         self._driver.stir()
@@ -288,14 +288,14 @@ class Member:
 
     def _check_leading(self) -> None:
         if self.node.role is not Role.LEADER:
-            raise NotLeader("this member leads no more")
+            raise NotLeader("this member is no longer the leader")
 
     def is_current(self) -> bool:
         """Whether all writes acknowledged before the call are certainly applied here.
 
-        Only a lone voter and a leader with a lease know this without asking other members.
+        Only a single voter and a leader with a lease know this without contacting other members.
         """
-        self._keep_lease()
+        self._sync_lease_clock()
         index = self.node.read_index()
         return index is not None and index <= self.state_machine.applied_index
 
@@ -303,7 +303,7 @@ class Member:
         """Wait until all writes acknowledged before the call are applied here. Raises RequestTimeout, Stopped."""
         if self.is_current():
             return
-        if self._stopping or self._aside:
+        if self._stopping or self._suspended:
             raise Stopped("the member is stopping, or its disk is full")
         future = asyncio.get_running_loop().create_future()
         self._reads.add(future, self._ticks + self.config.request_timeout_ticks)
@@ -329,24 +329,24 @@ class Member:
                     self._leader_changed.clear()
                     await self._leader_changed.wait()
         except TimeoutError:
-            raise RequestTimeout("leadership was not taken over in time") from None
+            raise RequestTimeout("leadership transfer timed out") from None
 
     async def hand_over(self) -> None:
-        """Transfer leadership to the connected voter with the most of the log, if there is one.
+        """Transfer leadership to the connected voter with the longest log, if there is one.
 
-        Called before this member stops or steps aside. Waits at most one election timeout.
+        Called before this member stops, or when its disk is full. Waits at most one election timeout.
         """
         progress = self.node.progress
         voters = [id for id in sorted(self.node.conf_state.voters) if id in progress and self.peers.connected(id)]
         if not voters or self.node.transferee:
             return
-        heir = max(voters, key=lambda id: progress[id].match)
-        self.node.transfer_leadership(heir)
+        transferee = max(voters, key=lambda id: progress[id].match)
+        self.node.transfer_leadership(transferee)
         try:
             async with asyncio.timeout(self.config.election_timeout_ms / 1000):
-                await self.await_leader(heir)
+                await self.await_leader(transferee)
         except (TimeoutError, EtcdError):
-            log.info("leadership was not taken over in time", extra={"to": f"{heir:x}"})
+            log.info("leadership transfer timed out", extra={"to": f"{transferee:x}"})
 
     def header(self, revision: int | None = None) -> pb.ResponseHeader:
         """The header of a response from this member. ``revision`` None means the current revision."""
@@ -364,24 +364,24 @@ class Member:
 
     @property
     def failed_proposals(self) -> int:
-        """Number of this member's writes that were answered with an unknown outcome."""
+        """Number of this member's writes that failed with an unknown outcome."""
         return self._proposals.failed
 
     @property
     def log_durations(self) -> Histogram:
-        """Durations of synchronised writes to the log."""
+        """Durations of synchronous writes to the log."""
         return self._wal.sync_durations
 
     # -- for the driver ------------------------------------------------------------------------------------------
 
     def feed(self) -> None:
-        """See Shell."""
+        """See DriverHost."""
         self._proposals.offer()
-        self._keep_lease()
+        self._sync_lease_clock()
         self._reads.ask(self.node.read_index, self._ticks)
 
     def send(self, messages: Sequence[Message]) -> None:
-        """See Shell."""
+        """See DriverHost."""
         for message in messages:
             if self.peers.send(message):
                 continue
@@ -393,33 +393,33 @@ class Member:
                 self.node.report_unreachable(message.to)
 
     def answer_reads(self, states: Sequence[ReadState]) -> None:
-        """See Shell."""
+        """See DriverHost."""
         for state in states:
             self._reads.answer(state)
         self._reads.applied(self.state_machine.applied_index)
 
     def save(self, ready: Ready) -> Awaitable[None] | None:
-        """See Shell."""
+        """See DriverHost."""
         write = partial(self._log.append, ready.hard_state, ready.entries, ready.log_start)
-        begun = write()
-        return None if begun is None else self._saved(begun, write)
+        attempt = write()
+        return None if attempt is None else self._finish_save(attempt, write)
 
-    async def _saved(self, begun: Awaitable[None], again: Callable[[], Awaitable[None] | None]) -> None:
-        await self.room.until_written(begun, again, self._step_aside)
-        if self._aside and not self._stopping:
-            self._aside = self.draining = False
+    async def _finish_save(self, attempt: Awaitable[None], retry: Callable[[], Awaitable[None] | None]) -> None:
+        await self.room.until_written(attempt, retry, self._suspend)
+        if self._suspended and not self._stopping:
+            self._suspended = self.draining = False
             self._proposals.resume()
             log.info("the disk has free space again")
 
-    async def _step_aside(self) -> None:
+    async def _suspend(self) -> None:
         """Let other members take over, since without disk space this one can neither log nor apply entries.
 
-        It hands over leadership and sends its clients away. Without connected voters it keeps its clients, who can
+        It transfers leadership and disconnects its clients. Without connected voters it keeps its clients, which can
         still read.
         """
-        if self._aside or not any(self.peers.connected(id) for id in self.node.conf_state.voters):
+        if self._suspended or not any(self.peers.connected(id) for id in self.node.conf_state.voters):
             return
-        self._aside = True
+        self._suspended = True
         if self.leads:
             await self.hand_over()  # first, so that the clients find a leader elsewhere
         self._proposals.stop()
@@ -427,11 +427,11 @@ class Member:
         self.drain()
 
     def note_leader(self) -> None:
-        """See Shell."""
+        """See DriverHost."""
         node = self.node
         if self.leases.runs and node.role is not Role.LEADER:
             self.leases.stop()
-            log.info("leads no more", extra={"member": f"{self.id:x}", "term": node.term})
+            log.info("lost leadership", extra={"member": f"{self.id:x}", "term": node.term})
         if node.leader == self._known_leader:
             return
         self._known_leader = node.leader
@@ -444,7 +444,7 @@ class Member:
             self._driver.stir()
 
     def apply(self, entries: Sequence[Entry]) -> None:
-        """See Shell."""
+        """See DriverHost."""
         if not entries:
             return
         self._applier.apply(entries)
@@ -452,7 +452,7 @@ class Member:
         self.checkpoints.note_applied()
 
     async def install(self, received: Snapshot) -> None:
-        """See Shell. A crash leaves the old database or the new one; ``RaftLog.recover`` handles both."""
+        """See DriverHost. A crash leaves the old database or the new one; ``RaftLog.recover`` handles both."""
         async with self.checkpoints.lock:
             before = self.store.revision
             self.backend.replace(self.neighbours.take_snapshot(received.index))
@@ -466,5 +466,5 @@ class Member:
 
     def receive(self, messages: Sequence[raft_pb2.Message]) -> None:
         """Handle Raft messages from another member."""
-        self._keep_lease()  # a message may request a read index
+        self._sync_lease_clock()  # a message may request a read index
         self.neighbours.receive(messages)

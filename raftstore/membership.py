@@ -1,4 +1,4 @@
-"""The membership in the replicated state: names and URLs of the members, and who votes.
+"""The membership in the replicated state: the names and URLs of the members, and which of them vote.
 
 It consists of the core's ``ConfState`` and the members' names and URLs, which are stored together with the applied
 index. A membership change is an entry of kind CONF_CHANGE. Its context carries the data that the core does not use.
@@ -69,7 +69,7 @@ class Membership:
         first = list(members)
         for member in first:
             self._save(member)
-        self._use(ConfState(frozenset(member.ID for member in first)))
+        self._set_conf_state(ConfState(frozenset(member.ID for member in first)))
 
     def apply_change(self, change: ConfChange, conf_state: ConfState) -> None:
         """Apply a membership change. ``conf_state`` is the resulting configuration from the core."""
@@ -82,7 +82,7 @@ class Membership:
                 self.removed.add(id)
                 self._backend.set_fact(_FACT_MEMBER + b"%016x" % id, b"")
                 self._backend.set_fact(_FACT_REMOVED + b"%016x" % id, b"1")
-        self._use(conf_state)
+        self._set_conf_state(conf_state)
 
     def update(self, request: MemberUpdateRequest) -> None:
         """Change the peer URLs of a member. Raises MemberNotFound."""
@@ -123,6 +123,6 @@ class Membership:
         self.members[member.ID] = member
         self._backend.set_fact(_FACT_MEMBER + b"%016x" % member.ID, member.SerializeToString())
 
-    def _use(self, conf_state: ConfState) -> None:
+    def _set_conf_state(self, conf_state: ConfState) -> None:
         self.conf_state = conf_state
         self._backend.set_fact(FACT_CONF, encode_conf_state(conf_state).SerializeToString())

@@ -1,4 +1,4 @@
-"""A part of a store for one client: it sees the keys below a prefix, without that prefix, and no others. Pure.
+"""Key namespacing for a client: it sees only the keys below a prefix, without that prefix. Pure.
 
 Source: etcd's package clientv3/namespace.
 """
@@ -19,7 +19,7 @@ def prefix_end(prefix: bytes) -> bytes:
 
 
 class Namespace:
-    """Translates requests of its client to the store's keys, and answers back."""
+    """Adds the prefix to the keys in a client's requests, and strips it from the responses."""
 
     def __init__(self, prefix: bytes) -> None:
         self._prefix = prefix
@@ -28,47 +28,47 @@ class Namespace:
         """The request as the store gets it. Requests without keys stay as they are."""
         if not isinstance(request, _WITH_KEYS):
             return request
-        placed: Any = type(request)()
-        placed.CopyFrom(request)
-        if isinstance(placed, pb.TxnRequest):
-            self._place_txn(placed)
+        prefixed: Any = type(request)()
+        prefixed.CopyFrom(request)
+        if isinstance(prefixed, pb.TxnRequest):
+            self._add_prefix_to_txn(prefixed)
         else:
-            self._place(placed)
-        return placed
+            self._add_prefix(prefixed)
+        return prefixed
 
-    def inward(self, answer: Any) -> Any:
-        """The answer as the client gets it: the same object, changed."""
-        if isinstance(answer, pb.TxnResponse):
-            for each in answer.responses:
-                self.inward(getattr(each, each.WhichOneof("response")))
-        elif isinstance(answer, pb.WatchResponse):
-            for event in answer.events:
+    def inward(self, response: Any) -> Any:
+        """Strip the prefix from a response, in place, and return it."""
+        if isinstance(response, pb.TxnResponse):
+            for op in response.responses:
+                self.inward(getattr(op, op.WhichOneof("response")))
+        elif isinstance(response, pb.WatchResponse):
+            for event in response.events:
                 self._strip([event.kv])
                 self._strip([event.prev_kv] if event.HasField("prev_kv") else [])
-        elif isinstance(answer, pb.PutResponse):
-            self._strip([answer.prev_kv] if answer.HasField("prev_kv") else [])
-        elif isinstance(answer, pb.RangeResponse):
-            self._strip(answer.kvs)
-        elif isinstance(answer, pb.DeleteRangeResponse):
-            self._strip(answer.prev_kvs)
-        return answer
+        elif isinstance(response, pb.PutResponse):
+            self._strip([response.prev_kv] if response.HasField("prev_kv") else [])
+        elif isinstance(response, pb.RangeResponse):
+            self._strip(response.kvs)
+        elif isinstance(response, pb.DeleteRangeResponse):
+            self._strip(response.prev_kvs)
+        return response
 
-    def _place(self, request: Any) -> None:
+    def _add_prefix(self, request: Any) -> None:
         """Put the prefix before the key of a request or comparison, and before the end of its range."""
         request.key = self._prefix + request.key
         end = b"" if isinstance(request, pb.PutRequest) else request.range_end
         if end:
             request.range_end = prefix_end(self._prefix) if end == NO_END else self._prefix + end
 
-    def _place_txn(self, txn: pb.TxnRequest) -> None:
+    def _add_prefix_to_txn(self, txn: pb.TxnRequest) -> None:
         for compare in txn.compare:
-            self._place(compare)
+            self._add_prefix(compare)
         for op in (*txn.success, *txn.failure):
             inner = getattr(op, op.WhichOneof("request"))
             if isinstance(inner, pb.TxnRequest):
-                self._place_txn(inner)
+                self._add_prefix_to_txn(inner)
             else:
-                self._place(inner)
+                self._add_prefix(inner)
 
     def _strip(self, pairs: Iterable[Any]) -> None:
         for pair in pairs:

@@ -1,6 +1,6 @@
-"""Ask the members of a cluster who belongs to it and how far they are, and change that, over their peer URLs.
+"""Query and change a cluster's membership, and get the status of its members, over their peer URLs.
 
-For programs that add and remove machines: they need no access to the data, and no port for clients on another machine.
+For programs that add and remove nodes: they need no access to the data, and no client port on another host.
 """
 
 import asyncio
@@ -21,9 +21,9 @@ from raftstore.errors import LeaderChanged, LearnerNotReady, MemberNotFound, NoL
 from raftstore.server.errors import from_wire
 
 ANSWER_S = 3.0
-"""How long a member may take to say something of itself."""
+"""The timeout of a status request to a member."""
 GLANCE_S = 0.5
-"""How long to wait for a second opinion."""
+"""How long to wait for the other members after the first has responded."""
 CHANGE_S = 10.0
 """How long the leader may take to make a change."""
 ELECTION_S = 5.0
@@ -35,7 +35,7 @@ R = TypeVar("R")
 
 @dataclass(frozen=True)
 class Report:
-    """The status of one member, at ``url``; that is empty if it did not answer."""
+    """The status of one member at ``url``, which is empty if the member did not respond."""
 
     member: etcd.Member
     url: str = ""
@@ -51,12 +51,12 @@ class Report:
 
 
 def leader_of(reports: Iterable[Report]) -> Report | None:
-    """The leader. A member that was cut off may still take itself for it, in an older term. Pure."""
-    return max((each for each in reports if each.leads), key=lambda each: each.term, default=None)
+    """Return the leader. A partitioned member may still consider itself the leader, in an older term. Pure."""
+    return max((report for report in reports if report.leads), key=lambda report: report.term, default=None)
 
 
 class Members:
-    """The members that answer at ``urls``, and all others that these know. Use it with ``async with``."""
+    """The members that respond at ``urls``, and all others that they know. Use it with ``async with``."""
 
     def __init__(self, urls: Sequence[str], tls: TLS | None) -> None:
         self._tls, self._stubs = tls, dict[str, rpc.RaftStub]()
@@ -80,29 +80,31 @@ class Members:
         return self._stubs[url]
 
     async def list(self) -> Sequence[etcd.Member]:
-        """The members, as the one says that has applied most. Raises Unavailable if none answers.
+        """List the members, as seen by the one with the highest applied index. Raises Unavailable if none responds.
 
-        The first URL that answers decides which cluster is meant. A member of another one may have got an address.
+        The first URL that responds determines the cluster: an address may now belong to a member of another cluster.
         """
-        asking = [asyncio.create_task(self._ask(url)) for url in self._urls]
+        tasks = [asyncio.create_task(self._query_members(url)) for url in self._urls]
         try:
-            await asking[0]
-            for answer in asyncio.as_completed(asking):
-                if await answer:
+            await tasks[0]
+            for pending in asyncio.as_completed(tasks):
+                if await pending:
                     break
-            await asyncio.wait(asking, timeout=GLANCE_S)  # only a moment, since lost machines never answer
-            known = [view for task in asking if task.done() and (view := task.result())]
+            await asyncio.wait(tasks, timeout=GLANCE_S)  # only briefly, since lost hosts never respond
+            known = [view for task in tasks if task.done() and (view := task.result())]
         finally:
-            for task in asking:
+            for task in tasks:
                 task.cancel()
         if not known:
-            raise Unavailable(f"no member of the store answers at {', '.join(self._urls)}")
+            raise Unavailable(f"no member of the store is responding at {', '.join(self._urls)}")
         self._cluster_id = known[0][0].cluster_id
-        newest, _ = max((each for each in known if each[0].cluster_id == self._cluster_id), key=lambda each: each[1])
+        newest, _ = max(
+            (entry for entry in known if entry[0].cluster_id == self._cluster_id), key=lambda entry: entry[1]
+        )
         return [etcd.Member.FromString(data) for data in newest.members]
 
-    async def _ask(self, url: str) -> tuple[pb.MembersResponse, int] | None:
-        """The members that one knows, and how much it has applied."""
+    async def _query_members(self, url: str) -> tuple[pb.MembersResponse, int] | None:
+        """Return one member's member list and applied index."""
         try:
             stub = self._stub(url)
             sender = pb.Identity(cluster_id=(await stub.Members(pb.MembersRequest(), timeout=ANSWER_S)).cluster_id)
@@ -116,20 +118,20 @@ class Members:
         return pb.Identity(cluster_id=self._cluster_id)
 
     async def reports(self) -> Sequence[Report]:
-        """A report of each member, sorted by name. Raises Unavailable if none answers."""
+        """Return the status of each member, sorted by name. Raises Unavailable if none responds."""
         members = sorted(await self.list(), key=lambda member: (member.name, member.ID))
         return await asyncio.gather(*map(self._report, members))
 
     async def _report(self, member: etcd.Member) -> Report:
-        urls = dict.fromkeys([*member.peerURLs, *self._urls])  # a member may have moved, and tell it later
-        asking = [asyncio.create_task(self._report_at(member, url)) for url in urls]
+        urls = dict.fromkeys([*member.peerURLs, *self._urls])  # a member may have moved and not reported it yet
+        tasks = [asyncio.create_task(self._report_at(member, url)) for url in urls]
         try:
-            for answer in asyncio.as_completed(asking):
-                if report := await answer:
+            for pending in asyncio.as_completed(tasks):
+                if report := await pending:
                     return report
             return Report(member)
         finally:
-            for task in asking:
+            for task in tasks:
                 task.cancel()
 
     async def _report_at(self, member: etcd.Member, url: str) -> Report | None:
@@ -140,8 +142,8 @@ class Members:
         return Report(member, url, response.leader, response.term, response.applied_index)
 
     async def introduce(self, reports: Sequence[Report]) -> None:
-        """Tell the members that answer where the others answer. Two that have both moved cannot find each other."""
-        for moved, other in permutations([each for each in reports if each.url], 2):
+        """Send reachable members the others' current URLs. Two that have both moved cannot find each other."""
+        for moved, other in permutations([report for report in reports if report.url], 2):
             if moved.url not in moved.member.peerURLs:
                 sender = pb.Identity(cluster_id=self._cluster_id, member_id=moved.member.ID)
                 request = pb.ProbeRequest(sender=sender, to=other.member.ID)
@@ -149,36 +151,36 @@ class Members:
                     await self._stub(other.url).Probe(request, timeout=ANSWER_S, metadata=[(PEER_URLS, moved.url)])
 
     async def add_learner(self, url: str) -> etcd.MemberAddResponse:
-        """Add a learner that will answer at ``url``. Raises EtcdError."""
+        """Add a learner that will listen at ``url``. Raises EtcdError."""
         request = etcd.MemberAddRequest(peerURLs=[url], isLearner=True)
         return await self._change("MemberAdd", request, etcd.MemberAddResponse)
 
     async def promote(self, id: int, timeout_s: float) -> None:
         """Make a learner a voter as soon as it has caught up. Raises EtcdError: LearnerNotReady after the timeout."""
-        end = asyncio.get_running_loop().time() + timeout_s
+        deadline = asyncio.get_running_loop().time() + timeout_s
         while True:
             try:
                 await self._change("MemberPromote", etcd.MemberPromoteRequest(ID=id), etcd.MemberPromoteResponse)
                 return
             except LearnerNotReady:
-                if asyncio.get_running_loop().time() >= end:
+                if asyncio.get_running_loop().time() >= deadline:
                     raise
             await asyncio.sleep(RETRY_S)
 
     async def remove(self, id: int) -> None:
-        """Remove a member. Raises EtcdError if too few others would answer; does nothing if it is gone."""
+        """Remove a member. Raises EtcdError if too few others are reachable; does nothing if it is gone."""
         try:
             await self._change("MemberRemove", etcd.MemberRemoveRequest(ID=id), etcd.MemberRemoveResponse)
         except MemberNotFound:
             return
 
     async def move(self, id: int, url: str) -> None:
-        """Tell the cluster a member's new peer URL. Raises EtcdError."""
+        """Update a member's peer URL. Raises EtcdError."""
         await self._change("MemberUpdate", etcd.MemberUpdateRequest(ID=id, peerURLs=[url]), etcd.MemberUpdateResponse)
 
     async def _change(self, method: str, request: Any, response: type[R]) -> R:
-        """Have the leader make a change, also one that is being elected. Raises its errors, or Unavailable."""
-        end = asyncio.get_running_loop().time() + ELECTION_S
+        """Send a change to the leader, waiting for an election if necessary. Raises its errors, or Unavailable."""
+        deadline = asyncio.get_running_loop().time() + ELECTION_S
         while True:
             leader = leader_of(await self.reports())
             message = pb.ForwardRequest(sender=self._sender, method=method, request=request.SerializeToString())
@@ -190,6 +192,6 @@ class Members:
                 cause = from_wire(err.code(), err.details() or "")
                 if not isinstance(cause, NotLeader | LeaderChanged):
                     raise cause from err
-            if asyncio.get_running_loop().time() >= end:
-                raise NoLeader("the store has no leader: too few of its members answer")
+            if asyncio.get_running_loop().time() >= deadline:
+                raise NoLeader("the store has no leader: too few of its members are responding")
             await asyncio.sleep(RETRY_S)

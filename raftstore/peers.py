@@ -54,7 +54,7 @@ _OPTIONS = [
 
 _STEP = "/knarr.raft.v1.Raft/Step"
 _PROBE_TIMEOUT_S = 5.0
-_FAREWELL_S = 2.0
+_REMOVED_PEER_LINGER_S = 2.0
 """How long the stream to a removed member stays open."""
 
 
@@ -66,7 +66,7 @@ def open_peer(config: Config, url: str) -> grpc.aio.Channel:
 async def answer_of(call: Awaitable[R]) -> R:
     """Await a unary call to a member. Raises AioRpcError, also if the stream to that member ends during the call.
 
-    When the stream ends, its channel is closed, which cancels the call. The CancelledError would otherwise end the
+    When the stream ends, its channel is closed, which cancels the call. The CancelledError would otherwise cancel the
     calling task.
     """
     try:
@@ -75,9 +75,9 @@ async def answer_of(call: Awaitable[R]) -> R:
         task = asyncio.current_task()
         if task is None or task.cancelling():
             raise
-        nothing = grpc.aio.Metadata()
+        empty = grpc.aio.Metadata()
         text = "the stream to the member ended"
-        raise grpc.aio.AioRpcError(grpc.StatusCode.UNAVAILABLE, nothing, nothing, text) from None
+        raise grpc.aio.AioRpcError(grpc.StatusCode.UNAVAILABLE, empty, empty, text) from None
 
 
 @dataclass
@@ -97,7 +97,7 @@ class Surroundings:
     unreachable: Callable[[MemberId], None]
     """Called when messages to a member were lost."""
     removed: Callable[[], None]
-    """Called when another member says that this one was removed."""
+    """Called when another member reports that this one was removed."""
     reported: Callable[[MemberId, bool], None]
     """Called when a snapshot has arrived at a member, or has failed to."""
     copy: Callable[[IO[bytes]], Awaitable[None]]
@@ -117,7 +117,7 @@ class Link:
     task: "asyncio.Task[None] | None" = None
     _stream: OutgoingStream | None = None
     _channel: grpc.aio.Channel | None = None
-    _calls: asyncio.Event = field(default_factory=asyncio.Event)
+    _contacted: asyncio.Event = field(default_factory=asyncio.Event)
     """Set when the member has contacted this one, which ends the pause between attempts."""
     _transfer: "asyncio.Task[Any] | None" = None
     """The task of the latest snapshot transfer."""
@@ -145,9 +145,9 @@ class Link:
             url = self.urls[attempt % len(self.urls)]
             attempt += 1
             started = time.monotonic()
-            self._calls.clear()
+            self._contacted.clear()
             try:
-                cause = await self._converse(url)
+                cause = await self._run_stream(url)
             except grpc.aio.AioRpcError as err:
                 cause = err.details() or str(err.code())
             except (OSError, asyncio.InvalidStateError, grpc.aio.UsageError) as err:
@@ -164,30 +164,30 @@ class Link:
                 log.info("no connection to a member", extra={"peer": f"{self.id:x}", "url": url, "cause": cause})
             with suppress(TimeoutError):
                 async with asyncio.timeout(pause_s * (0.5 + random.random())):
-                    await self._calls.wait()
+                    await self._contacted.wait()
                     pause_s = 0.05
 
     def answer(self) -> None:
         """Reconnect at once, since the member has contacted this one.
 
-        It can be reached, and may wait for an answer, for example to win an election.
+        It is reachable, and may be waiting for a response, for example to win an election.
         """
-        self._calls.set()
+        self._contacted.set()
 
     def _note_lost(self) -> None:
-        was = self.connected_at
+        was_connected = self.connected_at
         self.connected_at = 0.0
         self._channel = self._stream = None
-        if was:
+        if was_connected:
             self.around.unreachable(self.id)
 
-    async def _converse(self, url: str) -> str:
+    async def _run_stream(self, url: str) -> str:
         """Open the stream and keep it until it ends. Returns the reason."""
         identity = self.around.identity
         async with open_peer(self.around.config, url) as channel:
             probe = pb.ProbeRequest(sender=identity, to=self.id)
-            at = [(PEER_URLS, ",".join(self.around.config.initial_advertise_peer_urls))]
-            await rpc.RaftStub(channel).Probe(probe, timeout=_PROBE_TIMEOUT_S, metadata=at)
+            metadata = [(PEER_URLS, ",".join(self.around.config.initial_advertise_peer_urls))]
+            await rpc.RaftStub(channel).Probe(probe, timeout=_PROBE_TIMEOUT_S, metadata=metadata)
             tls = self.around.config.peer_tls if url.startswith("https:") else None
             async with asyncio.timeout(_PROBE_TIMEOUT_S):
                 stream = await open_stream(url, _STEP, tls, PEER_SILENCE_S, PEER_PATIENCE_S)
@@ -206,14 +206,14 @@ class Link:
         """
         if self._transfer is not None:
             self._transfer.cancel()
-        self._transfer = this = asyncio.current_task()
+        self._transfer = current = asyncio.current_task()
         arrived = False
         try:
             arrived = await answer_of(self._stream_snapshot(message))
         except (grpc.aio.AioRpcError, grpc.aio.UsageError, OSError) as err:
             log.warning("cannot send a snapshot", extra={"peer": f"{self.id:x}", "cause": str(err)})
         finally:
-            if self._transfer is this:
+            if self._transfer is current:
                 self.around.reported(self.id, arrived)
 
     async def _stream_snapshot(self, message: MsgSnap) -> bool:
@@ -259,7 +259,7 @@ class Peers:
     """The connections to all other members."""
 
     def __init__(self, around: Surroundings) -> None:
-        self._around = around
+        self._context = around
         self.links: dict[MemberId, Link] = {}
         self._traffic: dict[MemberId, Traffic] = {}
         self._tasks: asyncio.TaskGroup | None = None
@@ -281,16 +281,16 @@ class Peers:
 
     def use(self, members: Iterable[MemberInfo]) -> None:
         """Connect to exactly these members, and disconnect from all others."""
-        wanted = {member.ID: tuple(member.peerURLs) for member in members}
-        wanted.pop(self._around.identity.member_id, None)
-        for id in [id for id, link in self.links.items() if wanted.get(id) != link.urls]:
+        desired = {member.ID: tuple(member.peerURLs) for member in members}
+        desired.pop(self._context.identity.member_id, None)
+        for id in [id for id, link in self.links.items() if desired.get(id) != link.urls]:
             task = self.links.pop(id).task
             if task is not None:
                 # The stream may still have to carry the response to the removal request, and the removal itself.
-                asyncio.get_running_loop().call_later(_FAREWELL_S, task.cancel)
-        for id in sorted(wanted.keys() - self.links.keys()):
-            if wanted[id]:
-                self._add(Link(id, wanted[id], self._around, traffic=self.traffic(id)))
+                asyncio.get_running_loop().call_later(_REMOVED_PEER_LINGER_S, task.cancel)
+        for id in sorted(desired.keys() - self.links.keys()):
+            if desired[id]:
+                self._add(Link(id, desired[id], self._context, traffic=self.traffic(id)))
 
     def _add(self, link: Link) -> None:
         self.links[link.id] = link

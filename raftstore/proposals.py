@@ -1,9 +1,9 @@
-"""The pending writes of one member, from proposal to answer, with their timeouts and failures.
+"""The pending writes of one member, from proposal to response, with their timeouts and failures.
 
-Writes that arrive in one turn of the event loop are proposed together. Writes that cannot be proposed now, because
-there is no leader or leadership is being transferred, are kept and proposed later. A proposed write is answered when
-its entry is applied on this member. If that does not happen in time, or a new leader's first entry shows that the write
-may be lost, it is answered with an error that says that the outcome is unknown.
+Writes that arrive in one event loop iteration are proposed together. Writes that cannot be proposed now, because there
+is no leader or leadership is being transferred, are kept and proposed later. A proposed write completes when its entry
+is applied on this member. If that does not happen in time, or a new leader's first entry shows that the write may be
+lost, it fails with an error which states that the outcome is unknown.
 """
 
 import asyncio
@@ -42,7 +42,7 @@ class Waiter:
 
 
 class Proposals:
-    """The pending writes. After adding one, the caller must call ``Driver.stir``."""
+    """The pending writes. After adding one, the caller must call ``Driver.notify``."""
 
     def __init__(self, node: Node, config: Config) -> None:
         self._node = node
@@ -63,19 +63,19 @@ class Proposals:
         return len(self._waiting)
 
     def new_id(self) -> int:
-        """A new id, by which this member recognises its entry."""
+        """Return a new id, by which this member recognizes its entry."""
         self._next_id = (self._next_id + 1) & 0xFFFFFFFFFFFFFFFF
         return self._next_id
 
     def enter(self, kind: Kind, request: Any, encoded: bytes, who: Identity, answer: Answer) -> None:
-        """Add a write, which ``offer`` will propose. ``encoded`` is the serialised ``request``.
+        """Add a write, which ``offer`` will propose. ``encoded`` is the serialized ``request``.
 
         Raises Stopped, TooManyRequests, TooLarge.
         """
         if self._stopped:
             raise Stopped("the member is stopping")
         if len(self._waiting) >= limits.PROPOSALS_MAX:
-            raise TooManyRequests(f"{limits.PROPOSALS_MAX} writes are under way")
+            raise TooManyRequests(f"{limits.PROPOSALS_MAX} writes are in flight")
         id = self.new_id()
         data = command.encode(kind, id, encoded, who)
         if len(data) > self._bytes_max:
@@ -147,14 +147,14 @@ class Proposals:
                 waiter.answer(LeaderChanged("the leader changed before the write was confirmed"))
 
     def installed_snapshot(self) -> None:
-        """Answer all proposed writes as unknown, since the snapshot may have skipped their entries."""
+        """Fail all proposed writes with an unknown outcome, since the snapshot may have skipped their entries."""
         for id, waiter in list(self._waiting.items()):
             if id not in self._new:
                 del self._waiting[id]
-                waiter.answer(RequestTimeout("this member fell behind and does not know what became of it"))
+                waiter.answer(RequestTimeout("this member fell behind, so the outcome of the write is unknown"))
 
     def stop(self) -> None:
-        """Refuse new writes, and answer the pending ones with Stopped."""
+        """Reject new writes, and fail the pending ones with Stopped."""
         self._stopped = True
         waiting, self._waiting, self._new = self._waiting, {}, {}
         for waiter in waiting.values():
@@ -174,7 +174,7 @@ class Proposals:
             del self._waiting[id]
             self._new.pop(id, None)
             self.failed += 1
-            waiter.answer(RequestTimeout("the log did not take the write in time"))
+            waiter.answer(RequestTimeout("the write was not committed in time"))
 
 
 def complete(future: "asyncio.Future[Any]", outcome: Any) -> None:

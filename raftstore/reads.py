@@ -23,8 +23,8 @@ class Reads:
         self._context = first_context
         self._retry_ticks = retry_ticks
         self._new: list[Read] = []
-        self._asked: dict[int, tuple[int, list[Read]]] = {}
-        self._answered: list[tuple[Index, int, list[Read]]] = []
+        self._requested: dict[int, tuple[int, list[Read]]] = {}
+        self._confirmed: list[tuple[Index, int, list[Read]]] = []
 
     def add(self, future: "Future[None]", deadline_tick: int) -> None:
         """Add a read."""
@@ -41,52 +41,58 @@ class Reads:
             return
         reads, self._new = self._new, []
         if index is None:
-            self._asked[self._context] = (tick, reads)
+            self._requested[self._context] = (tick, reads)
         else:
-            heapq.heappush(self._answered, (index, self._context, reads))
+            heapq.heappush(self._confirmed, (index, self._context, reads))
 
     def answer(self, state: ReadState) -> None:
         """The read index for an earlier request is known."""
-        asked = self._asked.pop(state.context, None)
+        asked = self._requested.pop(state.context, None)
         if asked is not None:
-            heapq.heappush(self._answered, (state.index, state.context, asked[1]))
+            heapq.heappush(self._confirmed, (state.index, state.context, asked[1]))
 
     def applied(self, index: Index) -> None:
         """Complete the reads whose read index is at most ``index``, which is applied."""
-        while self._answered and self._answered[0][0] <= index:
-            for future, _ in heapq.heappop(self._answered)[2]:
+        while self._confirmed and self._confirmed[0][0] <= index:
+            for future, _ in heapq.heappop(self._confirmed)[2]:
                 if not future.done():
                     future.set_result(None)
 
     def ask_again(self) -> None:
-        """Repeat all open requests, since after a change of leader their answers may never come."""
-        for _, reads in self._asked.values():
+        """Repeat all open requests, since after a change of leader their responses may never come."""
+        for _, reads in self._requested.values():
             self._new += reads
-        self._asked.clear()
+        self._requested.clear()
 
     def tick(self, tick: int) -> None:
-        """Repeat requests that got no answer for some time, and time out old reads."""
-        for context in [context for context, (asked, _) in self._asked.items() if tick - asked >= self._retry_ticks]:
-            self._new += self._asked.pop(context)[1]
+        """Repeat requests that got no response for some time, and time out old reads."""
+        for context in [
+            context for context, (asked, _) in self._requested.items() if tick - asked >= self._retry_ticks
+        ]:
+            self._new += self._requested.pop(context)[1]
         self._new = _still_waiting(self._new, tick)
-        for _, _, reads in self._answered:
+        for _, _, reads in self._confirmed:
             reads[:] = _still_waiting(reads, tick)
 
     def fail(self, err: Exception) -> None:
         """Fail all pending reads with ``err``."""
-        waiting = [self._new, *(reads for _, reads in self._asked.values()), *(reads for _, _, reads in self._answered)]
+        waiting = [
+            self._new,
+            *(reads for _, reads in self._requested.values()),
+            *(reads for _, _, reads in self._confirmed),
+        ]
         for future, _ in [read for reads in waiting for read in reads]:
             if not future.done():
                 future.set_exception(err)
 
 
 def _still_waiting(reads: list[Read], tick: int) -> list[Read]:
-    kept = []
+    waiting = []
     for future, deadline in reads:
         if future.done():
             continue
         if tick < deadline:
-            kept.append((future, deadline))
+            waiting.append((future, deadline))
         else:
             future.set_exception(RequestTimeout("no majority confirmed the read in time"))
-    return kept
+    return waiting

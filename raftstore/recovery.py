@@ -19,7 +19,7 @@ from raftstore.raft.types import Entry, MemberId, Snapshot
 from raftstore.state_machine import StateMachine
 from raftstore.wal.wal import Wal
 
-REMOVED = "the member %x was removed from its cluster: its directory is of no further use"
+REMOVED = "the member %x was removed from its cluster: its data directory cannot be reused"
 
 
 def lock_directory(data_dir: Path, resources: ExitStack) -> Path:
@@ -41,8 +41,8 @@ def lock_directory(data_dir: Path, resources: ExitStack) -> Path:
         fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except BlockingIOError as err:
         raise StorageError(f"--data-dir {data_dir} is in use by another process: stop it or choose another") from err
-    for left in directory.glob("incoming-*"):  # snapshots whose transfer was interrupted
-        left.unlink(missing_ok=True)
+    for leftover in directory.glob("incoming-*"):  # snapshots whose transfer was interrupted
+        leftover.unlink(missing_ok=True)
     return directory
 
 
@@ -53,7 +53,7 @@ def recover(config: Config, wal: Wal, state_machine: StateMachine, snapshot: Cal
     """
     own = wal.identity.member_id
     state, entries = wal.recovered
-    if _is_unborn(config, wal, state_machine):
+    if _needs_bootstrap(config, wal, state_machine):
         first = config.first_members()
         state, entries = bootstrap((member.ID for member in first), encode_context(0, first))
         wal.append(state, entries)
@@ -73,18 +73,18 @@ def recover(config: Config, wal: Wal, state_machine: StateMachine, snapshot: Cal
     return Node(node_config, log, state, state_machine.membership.conf_state)
 
 
-def _is_unborn(config: Config, wal: Wal, state_machine: StateMachine) -> bool:
+def _needs_bootstrap(config: Config, wal: Wal, state_machine: StateMachine) -> bool:
     """Whether this is an initial member whose log is still empty."""
-    nothing = wal.last_index == 0 and state_machine.applied_index == 0
+    is_empty = wal.last_index == 0 and state_machine.applied_index == 0
     new = config.initial_cluster_state == "new" and wal.identity.cluster_id == config.cluster_id()
-    return nothing and not wal.recovered.hard_state.term and new
+    return is_empty and not wal.recovered.hard_state.term and new
 
 
 def _check_continuity(config: Config, wal: Wal, state_machine: StateMachine, entries: list[Entry]) -> None:
     """Raise StorageError if entries are missing between the database and the log.
 
-    A database without a matching log is valid if it is a snapshot installed just before a crash. A lone member gets no
-    snapshots, so for it the log is missing.
+    A database without a matching log is valid if it is a snapshot installed just before a crash. The only member of a
+    cluster gets no snapshots, so in that case the log is missing.
     """
     applied, conf_state = state_machine.applied_index, state_machine.membership.conf_state
     alone = conf_state is not None and conf_state.members == {wal.identity.member_id}
@@ -93,7 +93,7 @@ def _check_continuity(config: Config, wal: Wal, state_machine: StateMachine, ent
         first = entries[0].index if entries else applied + 1
         raise StorageError(
             f"{config.data_dir}: the database holds the log up to {applied}, but the log has "
-            f"[{first}, {wal.last_index}]: they are not of one member; restore both from one backup"
+            f"[{first}, {wal.last_index}]: they belong to different members; restore both from the same backup"
         )
 
 
@@ -104,6 +104,6 @@ def check_name(config: Config, id: MemberId, state_machine: StateMachine) -> Non
     others = {member.name for other, member in members.items() if other != id}
     if own is not None and own.name != config.name and config.name in others:
         raise StorageError(
-            f"--data-dir {config.data_dir} belongs to the member {own.name}, but --name says "
+            f"--data-dir {config.data_dir} belongs to the member {own.name}, but --name is "
             f"{config.name}: give each member its own directory"
         )

@@ -2,7 +2,7 @@
 
 A file is an LMDB database followed by its SHA-256, as ``etcdctl snapshot save`` writes what a member streams. A
 restored member starts a new cluster with new ids, an empty log and new members. Its revision jumps ahead, and all
-earlier revisions count as compacted. A client that remembers revisions of the old cluster is therefore told to list
+earlier revisions count as compacted. A client that remembers revisions of the old cluster therefore has to list
 again. Without the jump, revisions would be used twice, and such a client could miss changes.
 """
 
@@ -88,10 +88,10 @@ def _digest_agrees(path: Path, size: int) -> bool:
 
 
 def _blocks(fd: int, size: int, block_bytes: int = 1 << 20) -> Iterator[bytes]:
-    at = 0
-    while at < size and (block := os.pread(fd, min(block_bytes, size - at), at)):
+    offset = 0
+    while offset < size and (block := os.pread(fd, min(block_bytes, size - offset), offset)):
         yield block
-        at += len(block)
+        offset += len(block)
 
 
 def status(path: Path, scratch: Path) -> Status:
@@ -121,10 +121,10 @@ def restore(path: Path, config: Config, bump_revision: int = BUMP_REVISION, chec
     try:
         revision = _write_database(path, directory / "db", size, config, bump_revision)
         identity = Identity(config.cluster_id(), config.member_id(config.name))
-        begun = HardState(term=1, vote=0, commit=_FIRST_INDEX - 1)
-        Wal(OSFS(), directory / "wal", identity, first_index=_FIRST_INDEX, hard_state=begun).close()
-        for folder in (directory / "db", directory, config.data_dir, config.data_dir.absolute().parent):
-            sync_directory(folder)
+        hard_state = HardState(term=1, vote=0, commit=_FIRST_INDEX - 1)
+        Wal(OSFS(), directory / "wal", identity, first_index=_FIRST_INDEX, hard_state=hard_state).close()
+        for parent in (directory / "db", directory, config.data_dir, config.data_dir.absolute().parent):
+            sync_directory(parent)
     except BaseException:
         shutil.rmtree(directory, ignore_errors=True)
         raise

@@ -38,7 +38,7 @@ class StateMachine:
         self.auth = AuthStore(backend)
         self.guard = Guard(self.auth, self.lessor)
         self.membership = Membership(backend)
-        self._load_own()
+        self._load_metadata()
         self._handlers: dict[Kind, Callable[[Any, Write], Any]] = {
             Kind.PUT: self._put,
             Kind.DELETE_RANGE: self._delete_range,
@@ -53,7 +53,7 @@ class StateMachine:
             **AuthCommands(self.auth, tokens, lambda: self.applied_index).handlers(),
         }
 
-    def _load_own(self) -> None:
+    def _load_metadata(self) -> None:
         applied = self.backend.stored_facts(FACT_APPLIED).get(FACT_APPLIED, b"0 0").split()
         self.applied_index, self.applied_term = int(applied[0]), int(applied[1])
         self.alarms: set[tuple[int, int]] = {_alarm_of(name) for name in self.backend.stored_facts(_FACT_ALARM)}
@@ -61,14 +61,14 @@ class StateMachine:
     def reload(self) -> None:
         """Load the state again after the database has been replaced.
 
-        All users must log in again, since the skipped entries may have ended tokens, for example by a changed password.
+        All users must log in again: the skipped entries may have revoked tokens, for example by a changed password.
         """
         self._tokens.clear()
         self.store.reload()
         self.lessor.reload()
         self.auth.reload()
         self.membership.reload()
-        self._load_own()
+        self._load_metadata()
 
     def apply(
         self, index: int, term: int, kind: Kind, request: Any, who: Identity = ANONYMOUS
@@ -86,8 +86,8 @@ class StateMachine:
             if self.auth.enabled:
                 self.guard.check_command(who, kind, request)
             response = self._handlers[kind](request, write)
-        except EtcdError as refusal:
-            return refusal, []
+        except EtcdError as err:
+            return err, []
         events = write.end()
         response.header.revision = self.store.revision
         return response, events

@@ -1,11 +1,11 @@
-"""Generates the core's ticks from the system clock."""
+"""Generate the core's ticks from the system clock."""
 
 import asyncio
 import time
 from collections.abc import Callable
 
 IDLE_TICKS = 5
-"""How many ticks are delivered together while nobody waits for them. It is less than any election timeout."""
+"""How many ticks are delivered together while the member is idle. It is less than any election timeout."""
 
 
 class Ticker:
@@ -23,7 +23,7 @@ class Ticker:
         With 1, a delayed member does not mistake its own delay for silence of the others. With lease reads the leader
         needs all ticks, or it would underestimate the age of its lease.
 
-        While ``is_idle`` says that nobody waits for ticks, the process wakes up less often.
+        While ``is_idle`` returns True, the process wakes up less often.
         """
         self._interval_s = interval_s
         self._tick = tick
@@ -46,4 +46,4 @@ class Ticker:
 
 
 def _now() -> float:
-    return time.clock_gettime(time.CLOCK_BOOTTIME)  # also counts time while the machine is suspended
+    return time.clock_gettime(time.CLOCK_BOOTTIME)  # also counts time while the host is suspended

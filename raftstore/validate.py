@@ -32,9 +32,9 @@ def check_put(request: pb.PutRequest) -> None:
     if not request.key:
         raise EmptyKey("a put needs a key")
     if request.ignore_value and request.value:
-        raise ValueProvided("ignore_value goes without a value")
+        raise ValueProvided("ignore_value cannot be combined with a value")
     if request.ignore_lease and request.lease:
-        raise LeaseProvided("ignore_lease goes without a lease")
+        raise LeaseProvided("ignore_lease cannot be combined with a lease")
 
 
 def check_delete(request: pb.DeleteRangeRequest) -> None:
@@ -143,7 +143,7 @@ def _deleted(delete: pb.DeleteRangeRequest, keys: Sequence[bytes]) -> int:
     return (1 << end) - (1 << start) if start < end else 0
 
 
-def _check_unclaimed(wanted: int, claimed: int, keys: Sequence[bytes]) -> None:
-    twice = wanted & claimed
+def _check_unclaimed(requested: int, claimed: int, keys: Sequence[bytes]) -> None:
+    twice = requested & claimed
     if twice:
         raise DuplicateKey(f"the transaction writes the key {keys[twice.bit_length() - 1]!r} twice")

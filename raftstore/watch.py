@@ -41,7 +41,7 @@ class Encoded:
         """All events as the ``events`` field of a WatchResponse."""
         self.responses: dict[int, bytes] = {}
         """Complete responses by watch id. Most streams use the same watch ids, so they can share a response. Its header
-        is valid for all of them, since the events are delivered within one turn of the event loop."""
+        is valid for all of them, since the events are delivered within one iteration of the event loop."""
 
 
 def _encode(event: Event, prev_kv: bool) -> bytes:
@@ -153,7 +153,7 @@ class WatchHub:
     def catch_up(self, watcher: Watcher) -> None:
         """Replay one step of history to a lagging watcher.
 
-        Afterwards it is current, still lags, or has been ended by a compaction.
+        Afterwards it is current, still lags, or has been canceled by a compaction.
         """
         store = self._store
         if watcher.next_revision < store.compact_revision:

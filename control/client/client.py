@@ -18,7 +18,8 @@ from control.client.messages import unpack
 from control.client.objects import PATCH_TYPES as PATCH_TYPES
 from control.client.objects import TIMEOUT_S, Objects
 from control.client.subresources import Subresources
-from knarr.rpc.calls import Service, methods_of, target_of
+from knarr.rpc.calls import Service, methods_of
+from knarr.rpc.targets import target_of
 from knarr.rpc.tls import TLS
 from protos.knarr import cluster_pb2 as pb
 

@@ -10,8 +10,9 @@ from functools import partial
 from typing import Any
 
 from control.client.wire import DETAILS
-from knarr.rpc.calls import CallFailed, Service, failure_of, target_of
+from knarr.rpc.calls import CallFailed, Service, failure_of
 from knarr.rpc.plain import Method
+from knarr.rpc.targets import target_of
 from knarr.rpc.tls import TLS
 from protos.knarr import cluster_pb2 as pb
 from protos.knarr.stream_pb2 import LogRequest

@@ -1,1 +1,1 @@
-"""A DNS server that knows some names and forwards the others: for the cluster, and for the networks of containers."""
+"""A DNS server with local records and forwarding, for the cluster and for container networks."""

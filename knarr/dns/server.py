@@ -1,4 +1,4 @@
-"""The DNS server, over UDP and TCP. A subclass of :class:`Resolver` knows the names."""
+"""The DNS server, over UDP and TCP. A subclass of :class:`Resolver` provides the records."""
 
 import asyncio
 import random
@@ -22,7 +22,7 @@ TCP_BYTES = 65535
 RECORD_BYTES_MIN = 12
 IDLE_S = 10.0
 PENDING_MAX = 1000
-"""How many queries may wait for other servers; more are refused."""
+"""The maximum number of queries that wait for upstream servers; further queries are refused."""
 
 
 @dataclass(frozen=True)
@@ -39,9 +39,9 @@ NO_DATA, NO_NAME = Answer(), Answer(exists=False)
 
 
 class Resolver:
-    """Answers queries: for the names that :meth:`find` knows by itself, for all others with ``upstream``.
+    """Resolves queries locally with :meth:`find`, and forwards all others to ``upstream``.
 
-    ``authority`` goes into responses without records.
+    ``authority`` is added to responses without records.
     """
 
     def __init__(self, upstream: Upstream, authority: tuple[RR, ...] = ()) -> None:
@@ -49,37 +49,37 @@ class Resolver:
         self._pending = 0
 
     def find(self, name: str, kind: int) -> Answer | None:
-        """Answer for ``name`` (lower case, no final dot) and ``kind`` (a QTYPE). None: the name is not ours."""
+        """Look up ``name`` (lower case, no trailing dot) and ``kind`` (a QTYPE). None if the name is not local."""
         raise NotImplementedError
 
     def answer(self, message: bytes, tcp: bool = False) -> bytes | None:
-        """Return the response if it is available at once; empty if there must be none. None: call ``ask`` for it."""
+        """Return the response if it is available locally; empty if none must be sent. If None, call ``ask``."""
         try:
             query = DNSRecord.parse(message)
         except (DNSError, ValueError, IndexError):
-            return _malformed(message)
+            return _format_error_response(message)
         if query.header.qr:
-            return b""  # a response: responding to it could go on for ever
+            return b""  # responding to a response could loop forever
         if query.header.opcode != OPCODE.QUERY or len(query.questions) != 1:
-            return _failed(query, RCODE.NOTIMP if query.header.opcode != OPCODE.QUERY else RCODE.FORMERR)
+            return _error_response(query, RCODE.NOTIMP if query.header.opcode != OPCODE.QUERY else RCODE.FORMERR)
         answer = self._find(query)
         if answer is None or (answer.alias and query.q.qtype != QTYPE.CNAME):
             return None
-        return _packed(self._reply(query, answer), query, tcp)
+        return _encode_response(self._reply(query, answer), query, tcp)
 
     async def ask(self, message: bytes, tcp: bool = False) -> bytes:
-        """Return the response, with the help of other servers."""
+        """Return the response, querying upstream servers as needed."""
         query = DNSRecord.parse(message)
         if self._pending >= PENDING_MAX:
-            return _failed(query, RCODE.REFUSED)
+            return _error_response(query, RCODE.REFUSED)
         self._pending += 1
         try:
             answer = self._find(query)
             if answer is None:
                 return await self.upstream.ask(message, tcp)
-            return _packed(await self._follow(query, answer), query, tcp)
+            return _encode_response(await self._follow(query, answer), query, tcp)
         except (NoAnswer, DNSError):
-            return _failed(query, RCODE.SERVFAIL)
+            return _error_response(query, RCODE.SERVFAIL)
         finally:
             self._pending -= 1
 
@@ -87,7 +87,7 @@ class Resolver:
         name = str(query.q.qname).rstrip(".").lower()
         try:
             return self.find(name, query.q.qtype)
-        except UnicodeError:  # bytes that no name of ours has
+        except UnicodeError:  # no local name contains such bytes
             return NO_NAME
 
     def _reply(self, query: DNSRecord, answer: Answer) -> DNSRecord:
@@ -104,26 +104,26 @@ class Resolver:
     async def _follow(self, query: DNSRecord, local: Answer) -> DNSRecord:
         """Return an alias, with the records of the name that it points to."""
         reply = self._reply(query, local)
-        further = DNSRecord(DNSHeader(id=random.getrandbits(16), rd=1), q=DNSQuestion(local.alias, query.q.qtype))
-        inside = self.answer(further.pack(), tcp=True)
-        answer = DNSRecord.parse(inside or await self.upstream.ask(further.pack()))
-        if answer.header.tc:
-            answer = DNSRecord.parse(await self.upstream.ask(further.pack(), tcp=True))
-        reply.add_answer(*answer.rr)
+        alias_query = DNSRecord(DNSHeader(id=random.getrandbits(16), rd=1), q=DNSQuestion(local.alias, query.q.qtype))
+        local_response = self.answer(alias_query.pack(), tcp=True)
+        response = DNSRecord.parse(local_response or await self.upstream.ask(alias_query.pack()))
+        if response.header.tc:
+            response = DNSRecord.parse(await self.upstream.ask(alias_query.pack(), tcp=True))
+        reply.add_answer(*response.rr)
         return reply
 
 
-def _packed(reply: DNSRecord, query: DNSRecord, tcp: bool) -> bytes:
+def _encode_response(reply: DNSRecord, query: DNSRecord, tcp: bool) -> bytes:
     """Encode a response. If it is too long for the client, keep the question and the answers that fit (RFC 2181, 9).
 
-    The flag TC then tells the client to ask again over TCP. Additional records are left out without it.
+    The TC flag then tells the client to retry over TCP. Omitting only additional records does not set it.
     """
     offer = next((record for record in query.ar if record.rtype == QTYPE.OPT), None)
-    room = TCP_BYTES if tcp else max(UDP_BYTES, min(offer.edns_len if offer else 0, UDP_BYTES_MAX))
+    size_limit = TCP_BYTES if tcp else max(UDP_BYTES, min(offer.edns_len if offer else 0, UDP_BYTES_MAX))
     options = [EDNS0(udp_len=UDP_BYTES_MAX)] if offer else []  # RFC 6891, 6.1.1
     reply.add_ar(*options)
     message: bytes = reply.pack()
-    if len(message) <= room:
+    if len(message) <= size_limit:
         return message
     answers, reply.ar = reply.rr, options
 
@@ -131,19 +131,19 @@ def _packed(reply: DNSRecord, query: DNSRecord, tcp: bool) -> bytes:
         reply.rr = answers[:count]
         return len(reply.pack())
 
-    most = min(len(answers), room // RECORD_BYTES_MIN)
-    reply.rr = answers[: bisect_right(range(1, most + 1), room, key=size)]
+    max_count = min(len(answers), size_limit // RECORD_BYTES_MIN)
+    reply.rr = answers[: bisect_right(range(1, max_count + 1), size_limit, key=size)]
     reply.header.tc = int(len(reply.rr) < len(answers) and not tcp)
     return bytes(reply.pack())
 
 
-def _failed(query: DNSRecord, code: int) -> bytes:
+def _error_response(query: DNSRecord, code: int) -> bytes:
     reply = query.reply(ra=1, aa=0)
     reply.header.rcode = code
-    return _packed(reply, query, tcp=False)
+    return _encode_response(reply, query, tcp=False)
 
 
-def _malformed(message: bytes) -> bytes:
+def _format_error_response(message: bytes) -> bytes:
     """Return FORMERR with the id of the query; nothing if the message has no id or is a response."""
     if len(message) < 12 or message[2] & 0x80:
         return b""
@@ -151,7 +151,7 @@ def _malformed(message: bytes) -> bytes:
     return reply
 
 
-class _Datagrams(asyncio.DatagramProtocol):
+class _UdpProtocol(asyncio.DatagramProtocol):
     def __init__(self, resolver: Resolver) -> None:
         self.resolver = resolver
         self.tasks: set[asyncio.Task[None]] = set()
@@ -160,31 +160,31 @@ class _Datagrams(asyncio.DatagramProtocol):
         self.transport = transport
 
     def datagram_received(self, data: bytes, addr: tuple[str, int]) -> None:
-        answer = self.resolver.answer(data)
-        if answer is None:
+        response = self.resolver.answer(data)
+        if response is None:
             task = asyncio.create_task(self._ask(data, addr))
             self.tasks.add(task)
             task.add_done_callback(self.tasks.discard)
-        elif answer:
-            self.transport.sendto(answer, addr)
+        elif response:
+            self.transport.sendto(response, addr)
 
     async def _ask(self, data: bytes, addr: tuple[str, int]) -> None:
         self.transport.sendto(await self.resolver.ask(data), addr)
 
 
 async def _serve_stream(resolver: Resolver, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-    """Serve one connection, one query after the other (RFC 7766)."""
+    """Serve the queries of one connection sequentially (RFC 7766)."""
     try:
         while True:
             async with asyncio.timeout(IDLE_S):
                 (length,) = struct.unpack("!H", await reader.readexactly(2))
                 query = await reader.readexactly(length)
-            answer = resolver.answer(query, tcp=True)
-            if answer is None:
-                answer = await resolver.ask(query, tcp=True)
-            if not answer:
+            response = resolver.answer(query, tcp=True)
+            if response is None:
+                response = await resolver.ask(query, tcp=True)
+            if not response:
                 return
-            writer.write(struct.pack("!H", len(answer)) + answer)
+            writer.write(struct.pack("!H", len(response)) + response)
             async with asyncio.timeout(IDLE_S):
                 await writer.drain()
     except (EOFError, OSError, TimeoutError):
@@ -195,11 +195,11 @@ async def _serve_stream(resolver: Resolver, reader: asyncio.StreamReader, writer
 
 @asynccontextmanager
 async def serving(resolver: Resolver, tcp: socket.socket, udp: socket.socket) -> AsyncIterator[None]:
-    """Serve on two bound sockets for the length of the block, and close them afterwards."""
+    """Serve on two bound sockets for the duration of the block, and close them afterwards."""
     streams = await asyncio.start_server(lambda r, w: _serve_stream(resolver, r, w), sock=tcp)
     try:
         loop = asyncio.get_running_loop()
-        transport, datagrams = await loop.create_datagram_endpoint(lambda: _Datagrams(resolver), sock=udp)
+        transport, datagrams = await loop.create_datagram_endpoint(lambda: _UdpProtocol(resolver), sock=udp)
         try:
             yield
         finally:
@@ -211,7 +211,7 @@ async def serving(resolver: Resolver, tcp: socket.socket, udp: socket.socket) ->
 
 
 def bound(address: str, port: int) -> tuple[socket.socket, socket.socket]:
-    """The sockets for :func:`serving`, in the calling thread's network namespace. Raises OSError."""
+    """Bind the sockets for :func:`serving` in the calling thread's network namespace. Raises OSError."""
     family = socket.AF_INET6 if ":" in address else socket.AF_INET
     with ExitStack() as stack:
         tcp = stack.enter_context(socket.create_server((address, port), family=family))

@@ -11,21 +11,21 @@ from knarr.linux import resolver
 
 PORT = 53
 PATIENCE_S = 2.0
-"""How long one server may take, seconds."""
+"""The timeout for one server, in seconds."""
 ROUNDS = 2
-"""How often all servers are tried over UDP, which may lose datagrams."""
+"""How many times each server is tried over UDP, which may lose datagrams."""
 
 
 class NoAnswer(OSError):
-    """No name server answered, or there is none."""
+    """No name server responded, or none is configured."""
 
 
 class Upstream:
-    """The name servers of a resolv.conf, which is read again when it changes. ``but``: addresses to skip, such as our
-    own.
+    """The name servers of a resolv.conf, which is reloaded when it changes. ``but`` lists addresses to skip, such as
+    this server's own.
 
-    Servers on the loopback are used too: this process runs on the node itself, and a local resolver knows best which
-    server is responsible for a VPN.
+    Loopback servers are used too: this process runs on the node itself, and a local resolver knows which server is
+    responsible for a VPN.
     """
 
     def __init__(self, resolv_conf: Path, but: Sequence[str] = (), port: int = PORT) -> None:
@@ -34,7 +34,7 @@ class Upstream:
         self._servers: list[str] = []
 
     def servers(self) -> list[str]:
-        """Return their addresses, in order."""
+        """Return the server addresses, in order."""
         try:
             changed_at = self._path.stat().st_mtime_ns
         except OSError:
@@ -52,10 +52,10 @@ class Upstream:
                     return await (self._by_tcp(server, query) if tcp else self._by_udp(server, query))
             except (OSError, TimeoutError, EOFError):
                 continue
-        raise NoAnswer("no name server answers")
+        raise NoAnswer("no name server responded")
 
     def open_socket(self, family: int, kind: int) -> socket.socket:
-        """A socket that reaches the servers."""
+        """Create a socket that can reach the servers."""
         return socket.socket(family, kind)
 
     async def _connect(self, server: str, kind: int) -> socket.socket:
@@ -70,7 +70,7 @@ class Upstream:
         return sock
 
     async def _by_udp(self, server: str, query: bytes) -> bytes:
-        """Use a new connected socket for each query: only that server can respond, and nobody can guess the port."""
+        """Use a new connected socket for each query: only that server can respond, and the port is unpredictable."""
         loop = asyncio.get_running_loop()
         transport, exchange = await loop.create_datagram_endpoint(
             lambda: _Exchange(query, loop.create_future()), sock=await self._connect(server, socket.SOCK_DGRAM)

@@ -1,7 +1,7 @@
 """Packs and unpacks tar archives beneath a root, which may be that of a running container.
 
-Paths are resolved with openat2(2), and attributes are set by descriptor. So no link leads out of the root, not even one
-that a process puts there meanwhile.
+Paths are resolved with openat2(2), and attributes are set by descriptor. So no link can escape the root, not even one
+that a process creates concurrently.
 """
 
 import errno
@@ -22,7 +22,7 @@ from knarr.linux.trees import remove_tree
 
 CHUNK_BYTES = 256 << 10
 KERNELS = ("dev", "proc", "sys")
-"""The kernel's file systems in the root of a running container. An archive of the root has them empty."""
+"""The kernel file systems in the root of a running container. They are archived as empty directories."""
 CAPABILITY = "security.capability"
 _PAX_CAPABILITY = f"SCHILY.xattr.{CAPABILITY}"
 _TYPES = {
@@ -34,7 +34,7 @@ _TYPES = {
     stat.S_IFBLK: tarfile.BLKTYPE,
 }
 _KINDS = {kind: mode for mode, kind in _TYPES.items()}
-_ITSELF = os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC
+_PATH_FLAGS = os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC
 
 Owner = tuple[int, int]
 
@@ -44,7 +44,7 @@ class BadArchive(ValueError):
 
 
 def pack(root: int, path: str, name: str, owner: Owner | None = None) -> Generator[bytes, None, None]:
-    """An archive of ``path`` beneath ``root``, in chunks. Raises OSError.
+    """Yield an archive of ``path`` beneath ``root``, in chunks. Raises OSError.
 
     ``name`` is the name of ``path`` in the archive; if it is empty, the archive has only the directory's contents. A
     link at the end of ``path`` is followed only if a slash comes after it. ``owner`` replaces that of all entries.
@@ -52,7 +52,7 @@ def pack(root: int, path: str, name: str, owner: Owner | None = None) -> Generat
     chunk = bytearray()
     linked: dict[tuple[int, int], str] = {}
     for fd, entry_name in _walk(root, path, name):
-        for piece in _pieces(fd, entry_name, owner, linked) if entry_name else ():
+        for piece in _entry_chunks(fd, entry_name, owner, linked) if entry_name else ():
             chunk += piece
             if len(chunk) >= CHUNK_BYTES:
                 yield bytes(chunk)
@@ -61,37 +61,37 @@ def pack(root: int, path: str, name: str, owner: Owner | None = None) -> Generat
 
 
 def _walk(root: int, path: str, name: str) -> Iterator[tuple[int, str]]:
-    """(descriptor, name in the archive) of each file, parents first. Files that vanish meanwhile are left out."""
+    """Yield (descriptor, name in the archive) for each file, parents first. Skips files deleted during the walk."""
     levels: list[tuple[int, str, Iterator[str]]] = []
 
-    def enter(fd: int, name: str, hollow: bool = False) -> Iterator[tuple[int, str]]:
+    def enter(fd: int, name: str, skip_contents: bool = False) -> Iterator[tuple[int, str]]:
         levels.append((fd, name, iter(())))
         yield fd, name
-        if stat.S_ISDIR(os.fstat(fd).st_mode) and not hollow:
-            levels[-1] = (fd, name, iter(sorted(os.listdir(_reopened(fd)))))
+        if stat.S_ISDIR(os.fstat(fd).st_mode) and not skip_contents:
+            levels[-1] = (fd, name, iter(sorted(os.listdir(_proc_fd_path(fd)))))
 
     try:
-        yield from enter(openat2(root, path, _ITSELF), name)
+        yield from enter(openat2(root, path, _PATH_FLAGS), name)
         is_root = os.path.sameopenfile(root, levels[0][0])
         while levels:
-            parent, above, names = levels[-1]
+            parent, parent_name, names = levels[-1]
             if (child := next(names, None)) is None:
                 os.close(levels.pop()[0])
                 continue
             with suppress(FileNotFoundError):
-                fd = os.open(child, _ITSELF, dir_fd=parent)
-                is_kernels = is_root and len(levels) == 1 and child in KERNELS
-                hollow = is_kernels and os.fstat(fd).st_dev != os.fstat(root).st_dev
-                yield from enter(fd, posixpath.join(above, child), hollow)
+                fd = os.open(child, _PATH_FLAGS, dir_fd=parent)
+                is_kernel_dir = is_root and len(levels) == 1 and child in KERNELS
+                skip_contents = is_kernel_dir and os.fstat(fd).st_dev != os.fstat(root).st_dev
+                yield from enter(fd, posixpath.join(parent_name, child), skip_contents)
     finally:
         for fd, _, _ in levels:
             os.close(fd)
 
 
-def _pieces(fd: int, name: str, owner: Owner | None, linked: dict[tuple[int, int], str]) -> Iterator[bytes]:
-    """The header and content of one entry. ``linked`` has the first name of each file that has several."""
+def _entry_chunks(fd: int, name: str, owner: Owner | None, linked: dict[tuple[int, int], str]) -> Iterator[bytes]:
+    """Yield the header and content of one entry. ``linked`` maps each hard-linked file to its first name."""
     info = os.fstat(fd)
-    if stat.S_ISSOCK(info.st_mode):  # a socket is nothing without its listener
+    if stat.S_ISSOCK(info.st_mode):  # a socket is useless without its listener
         return
     entry = tarfile.TarInfo(name)
     entry.type, entry.mode = _TYPES[stat.S_IFMT(info.st_mode)], stat.S_IMODE(info.st_mode)
@@ -105,23 +105,23 @@ def _pieces(fd: int, name: str, owner: Owner | None, linked: dict[tuple[int, int
     if not entry.isreg():
         yield entry.tobuf()
         return
-    with Path(_reopened(fd)).open("rb", 0) as file:
-        entry.size = left = info.st_size
+    with Path(_proc_fd_path(fd)).open("rb", 0) as file:
+        entry.size = remaining = info.st_size
         with suppress(OSError):
             entry.pax_headers = {
                 _PAX_CAPABILITY: os.getxattr(file.fileno(), CAPABILITY).decode(errors="surrogateescape")
             }
         yield entry.tobuf()
-        while left:
-            size = min(left, CHUNK_BYTES)
-            piece = file.read(size) or bytes(size)  # a file that shrinks is filled up
-            left -= len(piece)
+        while remaining:
+            size = min(remaining, CHUNK_BYTES)
+            piece = file.read(size) or bytes(size)  # pad a file that has shrunk
+            remaining -= len(piece)
             yield piece
     yield bytes(-entry.size % tarfile.BLOCKSIZE)
 
 
-def _reopened(fd: int) -> str:
-    """A path of the very file that ``fd`` refers to, for calls that refuse a descriptor with O_PATH."""
+def _proc_fd_path(fd: int) -> str:
+    """Return a path to the file that ``fd`` refers to, for calls that reject an O_PATH descriptor."""
     return f"/proc/self/fd/{fd}"
 
 
@@ -135,10 +135,10 @@ def unpack(
 ) -> None:
     """Unpack ``archive``, which is seekable and may be compressed, into ``directory`` beneath ``root``.
 
-    An entry replaces what has its name, and directories are merged. Only with ``replace`` may a directory replace
-    another kind of file, or the reverse. ``owner`` replaces that of all entries. Raises OSError, BadArchive. Nothing is
-    written if the archive is incomplete or has a name that leads out of ``directory``. ``durable``: the files survive
-    a power cut.
+    An entry replaces an existing file of the same name, and directories are merged. Only with ``replace`` may a
+    directory replace another kind of file, or the reverse. ``owner`` overrides the owner of all entries. Raises
+    OSError, BadArchive. Nothing is written if the archive is incomplete or has a name that escapes ``directory``. With
+    ``durable``, the files survive a power failure.
     """
     archive.seek(0)
     if not archive.read(1):
@@ -146,16 +146,16 @@ def unpack(
     archive.seek(0)
     try:
         with tarfile.open(fileobj=archive) as tar:
-            entries = [(entry, _place(directory, entry.name)) for entry in tar]
+            entries = [(entry, _entry_path(directory, entry.name)) for entry in tar]
             for entry in filter(tarfile.TarInfo.islnk, tar):
-                entry.linkname = _place(directory, entry.linkname)
-            entries = [(entry, path) for entry, path in entries if path != _place(directory, ".")]
+                entry.linkname = _entry_path(directory, entry.linkname)
+            entries = [(entry, path) for entry, path in entries if path != _entry_path(directory, ".")]
             for entry, path in entries:
-                _make(root, path, entry, tar, owner, replace)
+                _extract_entry(root, path, entry, tar, owner, replace)
             for entry, path in reversed(entries):  # a directory's mode may forbid new entries, which change its time
                 if entry.isdir():
                     with suppress(NotADirectoryError, FileNotFoundError):  # a later entry has replaced it
-                        _finish(openat2(root, path, _ITSELF | os.O_DIRECTORY), entry, owner)
+                        _set_attributes(openat2(root, path, _PATH_FLAGS | os.O_DIRECTORY), entry, owner)
             if durable:
                 directories = {str(parent) for _, path in entries for parent in PurePosixPath(path).parents}
                 sync_paths(root, [*directories.union(path for entry, path in entries if not entry.issym())])
@@ -163,21 +163,21 @@ def unpack(
         raise BadArchive(f"cannot read the archive: {str(err).splitlines()[0].rstrip(':')}") from err
 
 
-def _place(directory: str, name: str) -> str:
-    """Pure: the path of an entry from the root. Raises BadArchive."""
-    plain = posixpath.normpath(name.lstrip("/"))
-    if plain.partition("/")[0] == ".." or "\0" in plain:
-        raise BadArchive(f"the archive's entry {name} leads out of the directory it is unpacked into")
-    return posixpath.join("/", directory, plain)
+def _entry_path(directory: str, name: str) -> str:
+    """Return the path of an entry relative to the root. Pure. Raises BadArchive."""
+    normalized = posixpath.normpath(name.lstrip("/"))
+    if normalized.partition("/")[0] == ".." or "\0" in normalized:
+        raise BadArchive(f"archive entry {name} escapes the destination directory")
+    return posixpath.join("/", directory, normalized)
 
 
-def _make(
+def _extract_entry(
     root: int, path: str, entry: tarfile.TarInfo, tar: tarfile.TarFile, owner: Owner | None, replace: bool
 ) -> None:
-    above, name = posixpath.split(path)
+    parent_path, name = posixpath.split(path)
     try:
-        with Held(ensure(root, above)) as parent:
-            _clear(parent, path, entry.isdir(), replace)
+        with Held(ensure(root, parent_path)) as parent:
+            _remove_conflict(parent, path, entry.isdir(), replace)
             if entry.isdir():
                 with suppress(FileExistsError):
                     os.mkdir(name, 0o700, dir_fd=parent)
@@ -194,13 +194,13 @@ def _make(
                 fd = os.open(name, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600, dir_fd=parent)
                 with os.fdopen(fd, "wb") as file:
                     shutil.copyfileobj(content, file, CHUNK_BYTES)
-            _finish(os.open(name, _ITSELF, dir_fd=parent), entry, owner)
+            _set_attributes(os.open(name, _PATH_FLAGS, dir_fd=parent), entry, owner)
     except OSError as err:
         raise OSError(err.errno, err.strerror, path) from err
 
 
-def _clear(parent: int, path: str, for_directory: bool, replace: bool) -> None:
-    """Remove what is in the way of an entry."""
+def _remove_conflict(parent: int, path: str, for_directory: bool, replace: bool) -> None:
+    """Remove an existing file that conflicts with an entry."""
     name = posixpath.basename(path)
     try:
         is_directory = stat.S_ISDIR(os.lstat(name, dir_fd=parent).st_mode)
@@ -212,32 +212,30 @@ def _clear(parent: int, path: str, for_directory: bool, replace: bool) -> None:
     if not is_directory:
         os.unlink(name, dir_fd=parent)
     elif not for_directory:
-        remove_tree(Path(_reopened(parent), name))
+        remove_tree(Path(_proc_fd_path(parent), name))
 
 
 def _link(root: int, entry: tarfile.TarInfo, parent: int, name: str) -> None:
-    above, linked = posixpath.split(entry.linkname)
+    parent_path, linked = posixpath.split(entry.linkname)
     try:
-        with Held(openat2(root, above, os.O_PATH)) as source:
+        with Held(openat2(root, parent_path, os.O_PATH)) as source:
             os.link(linked, name, src_dir_fd=source, dst_dir_fd=parent, follow_symlinks=False)
     except FileNotFoundError:
-        raise BadArchive(
-            f"the archive's entry {entry.name} links to {entry.linkname}, which is not before it"
-        ) from None
+        raise BadArchive(f"archive entry {entry.name} links to {entry.linkname}, which does not precede it") from None
 
 
-def _finish(fd: int, entry: tarfile.TarInfo, owner: Owner | None) -> None:
+def _set_attributes(fd: int, entry: tarfile.TarInfo, owner: Owner | None) -> None:
     """Set owner, mode, capabilities and time, in this order: no call resets an earlier one. Closes ``fd``."""
     with Held(fd):
-        place = _reopened(fd)
+        path = _proc_fd_path(fd)
         try:
-            os.chown(place, *(owner or (entry.uid, entry.gid)))
+            os.chown(path, *(owner or (entry.uid, entry.gid)))
         except OSError as err:
-            if err.errno not in (errno.EPERM, errno.EINVAL):  # without root's rights the files stay the user's
+            if err.errno not in (errno.EPERM, errno.EINVAL):  # without privileges, the user keeps ownership
                 raise
         if not stat.S_ISLNK(os.fstat(fd).st_mode):
-            Path(place).chmod(entry.mode & 0o7777)
+            Path(path).chmod(entry.mode & 0o7777)
         if capability := entry.pax_headers.get(_PAX_CAPABILITY):
             with suppress(OSError):
-                os.setxattr(place, CAPABILITY, capability.encode(errors="surrogateescape"))
-        os.utime(place, (entry.mtime, entry.mtime))
+                os.setxattr(path, CAPABILITY, capability.encode(errors="surrogateescape"))
+        os.utime(path, (entry.mtime, entry.mtime))

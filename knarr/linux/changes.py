@@ -15,11 +15,11 @@ from knarr.linux.rights import RIGHTS
 
 OPAQUE = f"{'user.overlay.' if os.geteuid() else RIGHTS.overlay_marks}opaque"  # a user reads only their own cluster
 RUNTIME_MOUNTS = ("/dev", "/proc", "/sys")
-"""The runtime makes these mount points when the image has none; docker has them in a layer of its own."""
+"""The runtime creates these mount points if the image lacks them; Docker puts them in a separate layer."""
 
 
 def changes_in(spec: dict[str, Any]) -> list[tuple[str, str]]:
-    """(A, C or D; path) of what was added, changed and deleted. ``spec`` has the runtime's upper, lower and mounts."""
+    """Return (A, C or D; path) for each added, changed or deleted file. ``spec`` has upper, lower and mounts."""
     hidden = mount_points(spec) | runtime_links(spec)
     return visible(list(changes(Path(spec["upper"]), [Path(layer) for layer in spec["lower"]])), hidden)
 
@@ -33,25 +33,25 @@ def runtime_links(spec: dict[str, Any]) -> set[str]:
 
 
 def visible(differences: list[tuple[str, str]], hidden: set[str]) -> list[tuple[str, str]]:
-    """Pure: the changes without mount points, and without directories that changed, or exist, only because a mount
-    point was made in them."""
+    """Filter out mount points, and directories that changed or exist only because a mount point was created in them.
+    Pure."""
     parents = {path.rpartition("/")[0] for _, path in differences if path in hidden}
-    shown: list[tuple[str, str]] = []
-    busy: set[str] = set()
+    visible_changes: list[tuple[str, str]] = []
+    changed_dirs: set[str] = set()
     for kind, path in reversed(differences):  # a directory's entries come before it
-        above = path.rpartition("/")[0]
+        parent = path.rpartition("/")[0]
         if path in hidden:
             continue
-        if kind != "D" and path in parents and path not in busy:
-            parents.add(above)
+        if kind != "D" and path in parents and path not in changed_dirs:
+            parents.add(parent)
             continue
-        shown.append((kind, path))
-        busy.add(above)
-    return shown[::-1]
+        visible_changes.append((kind, path))
+        changed_dirs.add(parent)
+    return visible_changes[::-1]
 
 
 def mount_points(spec: dict[str, Any]) -> set[str]:
-    """Pure: the paths with a mount on them: what is seen there is not in the layer."""
+    """Return the mount points, whose contents are not in the layer. Pure."""
     return {*RUNTIME_MOUNTS, "/dev/console", *(f"/{mount['target'].strip('/')}" for mount in spec.get("mounts", []))}
 
 
@@ -62,21 +62,21 @@ def changes(upper: Path, lowers: Sequence[Path]) -> Iterator[tuple[str, str]]:
 
 def _changes(upper: Path, lowers: Sequence[Path], path: str) -> Iterator[tuple[str, str]]:
     for entry in sorted(os.scandir(upper / path.lstrip("/")), key=lambda entry: entry.name):
-        inner = f"{path}/{entry.name}"
+        child = f"{path}/{entry.name}"
         info = entry.stat(follow_symlinks=False)
-        below = _lookup(lowers, inner)
+        in_image = _lookup(lowers, child)
         if is_whiteout(info):
-            if below:
-                yield "D", inner
+            if in_image:
+                yield "D", child
             continue
-        yield ("C" if below else "A"), inner
+        yield ("C" if in_image else "A"), child
         if entry.is_dir(follow_symlinks=False):
-            if below and _is_opaque(entry.path):
-                yield from _hidden_by(upper, lowers, inner)
+            if in_image and _is_opaque(entry.path):
+                yield from _hidden_by(upper, lowers, child)
                 lower: Sequence[Path] = ()
             else:
                 lower = lowers
-            yield from _changes(upper, lower, inner)
+            yield from _changes(upper, lower, child)
 
 
 def is_whiteout(info: os.stat_result) -> bool:
@@ -95,34 +95,34 @@ def _hidden_by(upper: Path, lowers: Sequence[Path], path: str) -> Iterator[tuple
     """The entries that an opaque directory hides: each entry counts as deleted, unless it exists again."""
     names: set[str] = set()
     for layer in lowers:
-        place = layer / path.lstrip("/")
-        if place.is_dir() and not place.is_symlink():
-            names |= set(os.listdir(place))
+        directory = layer / path.lstrip("/")
+        if directory.is_dir() and not directory.is_symlink():
+            names |= set(os.listdir(directory))
     for name in sorted(names):
-        inner = f"{path}/{name}"
-        if _lookup(lowers, inner) and not os.path.lexists(upper / inner.lstrip("/")):
-            yield "D", inner
+        child = f"{path}/{name}"
+        if _lookup(lowers, child) and not os.path.lexists(upper / child.lstrip("/")):
+            yield "D", child
 
 
 def _lookup(lowers: Sequence[Path], path: str) -> bool:
     """Whether the image has ``path``: the topmost layer with an entry for it decides. Links are not followed."""
     parts = path.strip("/").split("/")
     for layer in lowers:
-        place = layer
-        for at, part in enumerate(parts):
-            place = place / part
+        current = layer
+        for depth, part in enumerate(parts):
+            current = current / part
             try:
-                info = place.lstat()
+                info = current.lstat()
             except OSError:
                 break
             if is_whiteout(info):
                 return False
-            if at == len(parts) - 1:
+            if depth == len(parts) - 1:
                 return True
             if not stat.S_ISDIR(info.st_mode):
                 return False
         else:
             continue
-        if place.parent != layer and _is_opaque(str(place.parent)):
+        if current.parent != layer and _is_opaque(str(current.parent)):
             return False
     return False

@@ -1,8 +1,8 @@
 """Delete or mark tracked connections when rules change: the kernel keeps applying the old rules to them.
 
-A TCP client whose server is gone connects again from a new port, which makes a new connection. A UDP client keeps its
-port: while packets flow, its connection still leads to the deleted pod or, if it began before the pod existed, past the
-pod. So when a UDP host port is added or removed, its connections are deleted.
+A TCP client whose server is gone reconnects from a new port, which creates a new connection. A UDP client keeps its
+port: while packets flow, its connection still leads to the deleted pod or, if it began before the pod existed, bypasses
+the pod. So when a UDP host port is added or removed, its connections are deleted.
 
 Connections that a new network policy forbids are marked instead, and a rule drops what is marked. If they were deleted,
 the next packet would count as the first of a new connection. A packet from the server would then be checked as a
@@ -63,7 +63,7 @@ def connections(kernel: Netlink) -> list[Connection]:
 
 
 def asked_by(kernel: Netlink, protocol: int, client: tuple[str, int], server: tuple[str, int]) -> tuple[str, int]:
-    """Return the address and port that the client of ``server`` has asked for, before address translation. Raises
+    """Return the address and port that the client of ``server`` connected to, before address translation. Raises
     NetlinkError."""
     addresses = attr(CTA_IP_V4_SRC, socket.inet_aton(server[0])) + attr(CTA_IP_V4_DST, socket.inet_aton(client[0]))
     ports = attr(CTA_PROTO_SRC_PORT, server[1].to_bytes(2)) + attr(CTA_PROTO_DST_PORT, client[1].to_bytes(2))
@@ -79,28 +79,28 @@ def forget(kernel: Netlink, stale: Iterable[Connection]) -> None:
         kernel.request(_request(DELETE, 0, connection.identity, "delete a connection", GONE))
 
 
-def mark(kernel: Netlink, chosen: Iterable[Connection], number: int) -> None:
+def mark(kernel: Netlink, targets: Iterable[Connection], number: int) -> None:
     """Set the mark of connections to ``number``; ignore those that no longer exist. Raises NetlinkError."""
     value = attr(CTA_MARK, struct.pack("!I", number))
-    for connection in chosen:
+    for connection in targets:
         kernel.request(_request(SET, 0, connection.identity + value, "mark a connection", GONE))
 
 
 def _parse(message: Message) -> Connection:
     attributes = parse_attrs(message.payload[4:])
-    asked, answered = (parse_attrs(attributes[each]) for each in (CTA_TUPLE_ORIG, CTA_TUPLE_REPLY))
-    protocol = parse_attrs(answered[CTA_TUPLE_PROTO])
-    client = parse_attrs(asked[CTA_TUPLE_IP])
+    original, reply = (parse_attrs(attributes[kind]) for kind in (CTA_TUPLE_ORIG, CTA_TUPLE_REPLY))
+    protocol = parse_attrs(reply[CTA_TUPLE_PROTO])
+    client = parse_attrs(original[CTA_TUPLE_IP])
     states = parse_attrs(parse_attrs(attributes.get(CTA_PROTOINFO, b"")).get(1, b""))
     return Connection(
         client=int.from_bytes(client[CTA_IP_V4_SRC]),
-        server=int.from_bytes(parse_attrs(answered[CTA_TUPLE_IP])[CTA_IP_V4_SRC]),
+        server=int.from_bytes(parse_attrs(reply[CTA_TUPLE_IP])[CTA_IP_V4_SRC]),
         protocol=int.from_bytes(protocol[CTA_PROTO_NUM]),
         port=int.from_bytes(protocol.get(CTA_PROTO_SRC_PORT, b"")),
         mark=int.from_bytes(attributes.get(CTA_MARK, b"")),
         identity=_identity(attributes),
         asked=int.from_bytes(client[CTA_IP_V4_DST]),
-        asked_port=int.from_bytes(parse_attrs(asked[CTA_TUPLE_PROTO]).get(CTA_PROTO_DST_PORT, b"")),
+        asked_port=int.from_bytes(parse_attrs(original[CTA_TUPLE_PROTO]).get(CTA_PROTO_DST_PORT, b"")),
         is_open=1 not in states or TCP_ESTABLISHED <= states[1][0] <= TCP_LAST_ACK,
     )
 
@@ -118,12 +118,12 @@ def forget_ports(kernel: Netlink, ports: Collection[int]) -> None:
     if len(ports) == 1:
         forget_port(kernel, *ports)
     elif ports:  # each search takes the kernel some 15 ms, and a range may have thousands of ports
-        forget(kernel, (each for each in connections(kernel) if each.protocol == UDP and each.asked_port in ports))
+        forget(kernel, (entry for entry in connections(kernel) if entry.protocol == UDP and entry.asked_port in ports))
 
 
 def forget_pod(kernel: Netlink, address: IPv4Address, protocol: str = "UDP") -> int:
-    """Delete the UDP connections whose server is the pod at ``address``, or the TCP connections that it has not
-    answered yet, and return how many. Raises NetlinkError."""
+    """Delete the UDP connections whose server is the pod at ``address``, or its unreplied TCP connections, and return
+    how many. Raises NetlinkError."""
     number = TCP if protocol == "TCP" else UDP
     ip = nested(CTA_TUPLE_IP, attr(CTA_IP_V4_SRC, address.packed))
     proto = nested(CTA_TUPLE_PROTO, attr(CTA_PROTO_NUM, bytes([number])))
@@ -134,8 +134,8 @@ def forget_pod(kernel: Netlink, address: IPv4Address, protocol: str = "UDP") -> 
 def forget_unanswered(
     kernel: Netlink, protocol: int, client: End, server: End, is_translated: bool
 ) -> Connection | None:
-    """Delete a UDP connection, or a TCP connection that was not answered yet, and return it; None if there is none.
-    ``server`` is what the client asked for or, if ``is_translated``, where it was led. Raises NetlinkError."""
+    """Delete a UDP connection or an unreplied TCP connection, and return it; None if there is none. ``server`` is the
+    original destination or, if ``is_translated``, the translated one. Raises NetlinkError."""
     kind, source, target = (CTA_TUPLE_REPLY, server, client) if is_translated else (CTA_TUPLE_ORIG, client, server)
     ip = nested(CTA_TUPLE_IP, attr(CTA_IP_V4_SRC, source[0].packed), attr(CTA_IP_V4_DST, target[0].packed))
     ports = attr(CTA_PROTO_SRC_PORT, struct.pack("!H", source[1])) + attr(
@@ -152,14 +152,14 @@ def forget_unanswered(
 
 
 def _forget(kernel: Netlink, pattern: bytes, original_by: int, reply_by: int, but: int = 0) -> int:
-    """Delete the connections that match the pattern, but for those with the status bit ``but``."""
-    by = nested(CTA_FILTER, attr(1, original_by), attr(2, reply_by))
-    matches = kernel.request(_request(GET, NLM_F_DUMP, pattern + by, "list connections"))
+    """Delete the connections that match the pattern, except those with the status bit ``but``."""
+    dump_filter = nested(CTA_FILTER, attr(1, original_by), attr(2, reply_by))
+    matches = kernel.request(_request(GET, NLM_F_DUMP, pattern + dump_filter, "list connections"))
     attributes = [parse_attrs(message.payload[4:]) for message in matches]
     deletions = [
-        _request(DELETE, 0, _identity(one), "delete a connection", GONE)
-        for one in attributes
-        if not int.from_bytes(one.get(CTA_STATUS, b"")) & but
+        _request(DELETE, 0, _identity(entry), "delete a connection", GONE)
+        for entry in attributes
+        if not int.from_bytes(entry.get(CTA_STATUS, b"")) & but
     ]
     if deletions:
         kernel.request(*deletions)
@@ -171,6 +171,6 @@ def _identity(connection: dict[int, bytes]) -> bytes:
     return attr(CTA_TUPLE_ORIG | NLA_F_NESTED, connection[CTA_TUPLE_ORIG]) + zone
 
 
-def _request(message: int, flags: int, body: bytes, what: str, tolerated: frozenset[int] = frozenset()) -> Request:
+def _request(message: int, flags: int, body: bytes, operation: str, tolerated: frozenset[int] = frozenset()) -> Request:
     header = struct.pack("=BBH", socket.AF_INET, 0, 0)
-    return Request(SUBSYSTEM | message, flags, header + body, what, tolerated)
+    return Request(SUBSYSTEM | message, flags, header + body, operation, tolerated)

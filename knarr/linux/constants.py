@@ -159,4 +159,4 @@ CAPABILITIES = (
 """Capability names without ``CAP_``; the index is the number."""
 
 RTPROT_PODS = 76
-"""``rtm_protocol`` of the routes to pods on other machines. No routing daemon uses this number."""
+"""``rtm_protocol`` of the routes to pods on other nodes. No routing daemon uses this number."""

@@ -29,8 +29,8 @@ _libc.syscall.argtypes = (c_long, *[c_void_p] * _ARGUMENTS)
 
 
 def check(result: int, call: str, subject: str | int | None = None) -> int:
-    """Return ``result``, or raise OSError from errno when it is -1. ``call`` and ``subject`` say what failed, and on
-    what."""
+    """Return ``result``, or raise OSError from errno if it is -1. ``call`` names the failed call, and ``subject`` its
+    target."""
     if result != -1:
         return result
     code = ctypes.get_errno()  # before anything else can run

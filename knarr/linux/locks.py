@@ -1,8 +1,8 @@
 """Locks that span a network namespace, and that only its administrator can take.
 
 Runtimes and commands of different state directories share the devices and settings of their network namespace, but no
-file. So they lock sysctl files, which exist once per namespace. Whoever can open a file can lock it, so these are files
-that no other user may open. Their content is neither read nor written.
+file. So they lock sysctl files, which exist once per namespace. Any process that can open a file can lock it, so these
+are files that only root may open. Their content is neither read nor written.
 """
 
 import fcntl

@@ -1,4 +1,4 @@
-"""mount(2) and its newer relatives, by descriptor."""
+"""mount(2) and the newer, descriptor-based mount API."""
 
 import ctypes
 import errno
@@ -34,7 +34,7 @@ def mount(source: str, target: str, fstype: str, flags: int, data: str = "") -> 
 
 
 def mount_sysfs(target: str, flags: int) -> None:
-    """Mount sysfs. In a user namespace it is read-only if the container around that has it so. Raises OSError."""
+    """Mount sysfs. In a user namespace it is read-only if the enclosing container's sysfs is. Raises OSError."""
     try:
         mount("sysfs", target, "sysfs", flags)
     except PermissionError:
@@ -52,9 +52,8 @@ def pivot_root(new_root: str, put_old: str) -> None:
 
 
 def detached(fstype: str, options: dict[str, str], attributes: int) -> int:
-    """Make a mount of ``fstype`` that is not attached anywhere yet; its descriptor (fsopen(2), fsconfig(2),
-    fsmount(2)). ``attributes`` are ``MOUNT_ATTR_*``. Closing it before :func:`move_mount` unmounts it. Raises
-    OSError."""
+    """Create a detached mount of ``fstype`` and return its descriptor (fsopen(2), fsconfig(2), fsmount(2)).
+    ``attributes`` are ``MOUNT_ATTR_*``. Closing it before :func:`move_mount` unmounts it. Raises OSError."""
     context = syscall("fsopen", fstype.encode(), FSOPEN_CLOEXEC, subject=fstype)
     try:
         for key, value in options.items():
@@ -66,8 +65,8 @@ def detached(fstype: str, options: dict[str, str], attributes: int) -> int:
 
 
 def open_tree(path: str | int, recursive: bool = True) -> int:
-    """open_tree(2) with OPEN_TREE_CLONE: copy the mount at ``path``. The copy is attached nowhere, and a peer of the
-    original. ``path`` may be a descriptor: then no name is looked up again.
+    """open_tree(2) with OPEN_TREE_CLONE: copy the mount at ``path``. The copy is detached, and a peer of the original.
+    ``path`` may be a descriptor, which avoids another path lookup.
 
     Returns a close-on-exec descriptor; closing it before :func:`move_mount` undoes the copy. Raises OSError.
     """
@@ -85,7 +84,7 @@ def move_mount(tree: int, target: int, subject: str = "") -> None:
 
 
 def type_of(fd: int) -> int:
-    """The type of the file system that ``fd`` is on, as statfs(2) has it. Raises OSError."""
+    """Return the statfs(2) type of the file system that ``fd`` is on. Raises OSError."""
     statfs = (ctypes.c_uint64 * 15)()
     syscall("fstatfs", fd, ctypes.byref(statfs), subject=fd)
     return int(statfs[0])
@@ -93,9 +92,9 @@ def type_of(fd: int) -> int:
 
 def make_readonly(tree: int) -> None:
     """Make the mount ``tree`` read-only, and keep its other restrictions. Raises OSError."""
-    have = os.fstatvfs(tree).f_flag
-    kept = sum(flag for flag in (MS_NOSUID, MS_NODEV, MS_NOEXEC) if have & flag)  # a remount would lose them
-    mount("", f"/proc/self/fd/{tree}", "", MS_BIND | MS_REMOUNT | MS_RDONLY | kept)
+    current = os.fstatvfs(tree).f_flag
+    preserved = sum(flag for flag in (MS_NOSUID, MS_NODEV, MS_NOEXEC) if current & flag)  # a remount would lose them
+    mount("", f"/proc/self/fd/{tree}", "", MS_BIND | MS_REMOUNT | MS_RDONLY | preserved)
 
 
 def make_all_readonly(tree: int) -> None:

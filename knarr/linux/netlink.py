@@ -2,8 +2,8 @@
 
 Functions encode requests as bytes; a :class:`Netlink` socket sends any number of them in one system call. The kernel
 processes them inside ``sendmsg``, so every response is already queued when the call returns, and nothing waits.
-Attaching a pod therefore takes 1.5 ms of processor time. With pyroute2, which asks for the devices again and converts
-all values, it takes 12 ms.
+Attaching a pod therefore takes 1.5 ms of CPU time. With pyroute2, which queries the devices again and converts all
+values, it takes 12 ms.
 
 Source: netlink(7), Linux uapi header linux/netlink.h.
 """
@@ -35,7 +35,7 @@ HEADER = struct.Struct("=IHHII")  # length, type, flags, sequence, port
 
 
 class NetlinkError(OSError):
-    """The kernel refused a request; ``errno`` says why and ``filename`` which request."""
+    """The kernel rejected a request. ``errno`` is the cause and ``filename`` describes the request."""
 
 
 @dataclass(frozen=True)
@@ -92,7 +92,7 @@ def parse_attrs(buf: bytes) -> dict[int, bytes]:
 
 
 def text(value: bytes) -> str:
-    """The text of an attribute, without its NUL. Comments and names of others may have any encoding."""
+    """Decode a text attribute, without its NUL. Comments and names from other programs may have any encoding."""
     return value.rstrip(b"\0").decode(errors="replace")
 
 
@@ -142,7 +142,7 @@ class Netlink:
 
     def _collect(self, requests: dict[int, Request]) -> list[Message]:
         """Read until each request has had its ACK, its error, or the end of its dump."""
-        answers: list[Message] = []
+        responses: list[Message] = []
         pending = {sequence for sequence, request in requests.items() if request.acknowledged}
         failure: NetlinkError | None = None
         while pending:
@@ -151,7 +151,7 @@ class Netlink:
                 if request is None:
                     continue  # a late response to a batch that failed earlier
                 if message.kind not in (NLMSG_ERROR, NLMSG_DONE):
-                    answers.append(message)
+                    responses.append(message)
                     continue
                 failure = failure or error_of(message, request)
                 if failure and not request.acknowledged:
@@ -159,7 +159,7 @@ class Netlink:
                 pending.discard(sequence)
         if failure:
             raise failure
-        return answers
+        return responses
 
 
 def encode(request: Request, sequence: int) -> bytes:

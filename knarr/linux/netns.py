@@ -1,4 +1,4 @@
-"""Network namespaces: creates them, and enters them with one thread. Source: network_namespaces(7), setns(2)."""
+"""Create network namespaces, and enter them with one thread. Source: network_namespaces(7), setns(2)."""
 
 import os
 from collections.abc import Iterator
@@ -23,14 +23,14 @@ def opened(path: str | os.PathLike[str]) -> Iterator[int]:
 
 @contextmanager
 def entered(netns: int) -> Iterator[None]:
-    """Keep the calling thread in another network namespace, which is given as a descriptor. Sockets that it opens in
-    the block stay there. Raises OSError naming setns."""
-    with opened(CURRENT) as home:
+    """Run the calling thread in the network namespace with the descriptor ``netns``. Sockets opened in the block stay
+    in that namespace. Raises OSError naming setns."""
+    with opened(CURRENT) as original:
         _enter(netns)
         try:
             yield
         finally:
-            _enter(home)
+            _enter(original)
 
 
 def ensure(path: str | os.PathLike[str]) -> None:
@@ -41,12 +41,12 @@ def ensure(path: str | os.PathLike[str]) -> None:
     os.close(os.open(path, os.O_CREAT | os.O_RDONLY | os.O_CLOEXEC, 0o600))
     if os.stat(path).st_dev == os.stat(CURRENT).st_dev:  # all namespaces are files of one file system, nsfs
         return
-    with opened(CURRENT) as home:
+    with opened(CURRENT) as original:
         libc("unshare", CLONE_NEWNET, subject="network namespace")
         try:
             mount(CURRENT, os.fspath(path), "", MS_BIND)
         finally:
-            _enter(home)
+            _enter(original)
 
 
 def remove(path: str | os.PathLike[str]) -> None:

@@ -32,16 +32,16 @@ def mount_layers(lower: Sequence[str], more: str, target: str) -> None:
 
 
 def options_of(lower: Sequence[str], more: str) -> str:
-    """Pure: the options for ``lower``, topmost first, and ``more``."""
+    """Return the mount options for ``lower``, topmost first, followed by ``more``. Pure."""
     return f"lowerdir={':'.join(map(_escape, lower))}{more}"
 
 
 def writable(upper: str, work: str, durable: bool = False) -> str:
-    """Pure: the options of a root that can be written to. Unless it is ``durable`` it is ``volatile``: fsync does
-    nothing, and the kernel does not sync the underlying file system at the unmount.
+    """Return the options for a writable root. Unless ``durable``, it is ``volatile``: fsync does nothing, and the
+    kernel does not sync the underlying file system on unmount. Pure.
 
-    redirect_dir and metacopy are off, whatever the kernel's defaults: otherwise a file in an image could name another
-    place, or stand for the data of another file. ``userxattr`` turns them off by itself.
+    redirect_dir and metacopy are off, regardless of the kernel's defaults: otherwise a file in an image could redirect
+    to another path, or to the data of another file. ``userxattr`` disables them implicitly.
     """
     safe = "" if RIGHTS.is_confined else ",redirect_dir=off,metacopy=off"
     return f",upperdir={_escape(upper)},workdir={_escape(work)}{'' if durable else ',volatile'}{safe}"

@@ -29,7 +29,7 @@ HEADERS_BYTES = 128
 
 
 class PacketLog:
-    """The log of one group. Only one process can have it."""
+    """The packet log of one group. Only one process can bind a group."""
 
     def __init__(self, group: int) -> None:
         """Raises NetlinkError."""
@@ -42,7 +42,7 @@ class PacketLog:
             for attribute in (
                 attr(COMMAND, bytes([BIND])),
                 attr(MODE, mode),
-                attr(AT_ONCE, struct.pack("!I", 1)),  # do not collect packets first
+                attr(AT_ONCE, struct.pack("!I", 1)),  # do not batch packets
             ):
                 self._configure(group, attribute)
         except OSError:
@@ -55,22 +55,22 @@ class PacketLog:
         return self._socket.fileno()
 
     def read(self) -> Iterator[bytes]:
-        """Yield the packets that have arrived, each from its IP header on. Some are lost if they are too many."""
+        """Yield the packets that have arrived, starting at the IP header. Packets are lost if the buffer overflows."""
         while True:
             try:
-                heard = self._socket.recv(RECEIVE_BYTES)
+                data = self._socket.recv(RECEIVE_BYTES)
             except BlockingIOError:
                 return
             except OSError as err:
                 if err.errno == errno.ENOBUFS:
                     continue
                 raise
-            for _, message in split(heard):
+            for _, message in split(data):
                 if message.kind == SUBSYSTEM | PACKET:
                     yield parse_attrs(message.payload[4:]).get(PAYLOAD, b"")
 
     def close(self) -> None:
-        """Give the group back."""
+        """Release the group."""
         self._socket.close()
 
     def _configure(self, group: int, attribute: bytes) -> None:

@@ -29,24 +29,24 @@ class Held:
 
 
 def openat2(dirfd: int, path: str, flags: int, mode: int = 0, resolve: int = _SAFE) -> int:
-    """openat2(2), close-on-exec. By default ``/``, ``..`` and links cannot lead out of ``dirfd``. Raises OSError."""
+    """openat2(2), close-on-exec. By default ``/``, ``..`` and links cannot escape ``dirfd``. Raises OSError."""
     how = _OpenHow(flags | os.O_CLOEXEC, mode, resolve)
     while True:
         try:
             return syscall("openat2", dirfd, os.fsencode(path), ctypes.byref(how), ctypes.sizeof(how), subject=path)
-        except BlockingIOError:  # EAGAIN: a rename raced with "..", says openat2(2); try again
+        except BlockingIOError:  # EAGAIN: a rename raced with ".." (see openat2(2)); retry
             continue
 
 
 def open_plain(path: str) -> int:
-    """A descriptor (O_PATH) of ``path``, which is absolute and was free of links when it was resolved. Raises OSError;
-    ELOOP when somebody has put a link there since."""
+    """Open ``path`` with O_PATH. It is absolute and contained no links when it was resolved. Raises OSError; ELOOP if
+    another process has inserted a link since."""
     return openat2(AT_FDCWD, path, os.O_PATH, resolve=RESOLVE_NO_SYMLINKS)
 
 
 def ensure(root: int, path: str, mode: int = 0o755, is_file: bool = False) -> int:
-    """A descriptor (O_PATH) of ``path`` beneath ``root``. Missing directories are made, and so is the file itself when
-    ``is_file``. A dangling link stands for the path that it names, still beneath ``root``. Raises OSError."""
+    """Open ``path`` beneath ``root`` with O_PATH. Creates missing directories, and with ``is_file`` the file itself. A
+    dangling link is resolved to its target, still beneath ``root``. Raises OSError."""
     try:
         return openat2(root, path, os.O_PATH)
     except FileNotFoundError:
@@ -54,12 +54,12 @@ def ensure(root: int, path: str, mode: int = 0o755, is_file: bool = False) -> in
     parent_path, name = os.path.split(path.rstrip("/"))
     parent = ensure(root, parent_path or "/", mode)
     try:
-        return _make(root, parent, parent_path, name, mode, is_file)
+        return _create(root, parent, parent_path, name, mode, is_file)
     finally:
         os.close(parent)
 
 
-def _make(root: int, parent: int, parent_path: str, name: str, mode: int, is_file: bool) -> int:
+def _create(root: int, parent: int, parent_path: str, name: str, mode: int, is_file: bool) -> int:
     try:
         if is_file:
             os.close(os.open(name, os.O_CREAT | os.O_EXCL | os.O_WRONLY | os.O_CLOEXEC, 0o644, dir_fd=parent))
@@ -73,7 +73,7 @@ def _make(root: int, parent: int, parent_path: str, name: str, mode: int, is_fil
 
 
 def _follow(parent: int, parent_path: str, name: str) -> str:
-    """Where the dangling link ``name`` points, as a path from the root. Refuses a link to itself."""
+    """Return the target of the dangling link ``name`` as a path from the root. Rejects a link to itself."""
     target = os.path.normpath(os.path.join("/", parent_path, os.readlink(name, dir_fd=parent)))
     if target == os.path.normpath(os.path.join("/", parent_path, name)):
         raise OSError(errno.ELOOP, os.strerror(errno.ELOOP), target)

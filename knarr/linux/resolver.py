@@ -22,12 +22,12 @@ BEHIND = (
 """Files that list the upstream servers of a local resolver: systemd-resolved, NetworkManager, and dnsmasq on Debian."""
 
 LOCAL_OPTIONS = frozenset({"trust-ad"})
-"""Options that only suit a server on the same machine, because the network path to any other is not trusted."""
+"""Options that only suit a server on the same host, because the network path to any other is not trusted."""
 
 
 @dataclass(frozen=True)
 class ForPods:
-    """The text of a resolv.conf for pods. ``missing`` says why it cannot resolve any name; empty when it can."""
+    """The text of a resolv.conf for pods. ``missing`` explains why it cannot resolve names; empty if it can."""
 
     text: str
     missing: str = ""
@@ -46,8 +46,8 @@ def servers(text: str) -> list[str]:
 def searches(text: str) -> list[str]:
     """The search domains: those of the last ``search`` or ``domain`` line."""
     lines = [line.split() for line in text.splitlines()]
-    named = [words[1:] for words in lines if len(words) > 1 and words[0] in ("search", "domain")]
-    return named[-1] if named else []
+    domains = [words[1:] for words in lines if len(words) > 1 and words[0] in ("search", "domain")]
+    return domains[-1] if domains else []
 
 
 def options(text: str) -> list[str]:
@@ -72,34 +72,40 @@ def for_pods(node: str, behind: Iterable[str]) -> ForPods:
         behind: the files of the node's local resolvers, in order of preference; read only if ``node`` names no server
             that pods can reach.
     """
-    named = servers(node)
-    if any(not is_local(server) for server in named):
-        return ForPods(_reachable(node))
+    node_servers = servers(node)
+    if any(not is_local(server) for server in node_servers):
+        return ForPods(_without_local_servers(node))
     for text in behind:
         if any(not is_local(server) for server in servers(text)):
-            return ForPods(_reachable(text) + _added(node, text))
-    only = f"names only {', '.join(named)}, which containers cannot reach" if named else "names no server"
-    missing = f"no name can be resolved: the node's resolv.conf {only}; add 'nameserver ADDRESS' of another to it"
-    return ForPods(f"# {missing}\n{_reachable(node)}", missing)
+            return ForPods(_without_local_servers(text) + _missing_lines(node, text))
+    problem = (
+        f"lists only {', '.join(node_servers)}, which containers cannot reach"
+        if node_servers
+        else "lists no name server"
+    )
+    missing = (
+        f"cannot resolve names: the node's resolv.conf {problem}; add a reachable server with 'nameserver ADDRESS'"
+    )
+    return ForPods(f"# {missing}\n{_without_local_servers(node)}", missing)
 
 
-def _reachable(text: str) -> str:
+def _without_local_servers(text: str) -> str:
     """Return ``text`` without its local servers."""
     lines = text.splitlines()
     return "".join(f"{line}\n" for line in lines if not any(map(is_local, servers(line))))
 
 
-def _added(node: str, text: str) -> str:
+def _missing_lines(node: str, text: str) -> str:
     """Return the lines for the search domains and options that ``node`` has and ``text`` lacks."""
     known = {option.partition(":")[0] for option in options(text)} | LOCAL_OPTIONS
-    more = [option for option in options(node) if option.partition(":")[0] not in known]
+    extra_options = [option for option in options(node) if option.partition(":")[0] not in known]
     domains = [] if searches(text) else searches(node)
-    lines = [("search", domains), ("options", more)]
+    lines = [("search", domains), ("options", extra_options)]
     return "".join(f"{keyword} {' '.join(words)}\n" for keyword, words in lines if words)
 
 
 def read(path: Path = NODE) -> str:
-    """Return the node's own configuration, for all that use its network; empty if there is none. Raises OSError."""
+    """Return the node's own configuration, for processes on the host network; empty if none. Raises OSError."""
     try:
         return path.read_text(encoding="utf-8-sig", errors="replace")
     except FileNotFoundError:

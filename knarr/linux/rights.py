@@ -1,6 +1,6 @@
-"""What root may do here: everything on the machine itself, less in a user namespace. Source: user_namespaces(7).
+"""The privileges of root: unrestricted on the host, limited in a user namespace. Source: user_namespaces(7).
 
-:data:`RIGHTS` is read once, at the start of a process. Code that differs without root asks it, and nothing else.
+:data:`RIGHTS` is read once, at process start. It is the only source for code that behaves differently without root.
 """
 
 import os
@@ -9,7 +9,7 @@ ALL_IDS = 2**32 - 1
 
 
 class Rights:
-    """The rights of root in a user namespace with these ids. The arguments are the texts of its files in /proc."""
+    """The privileges of root in a user namespace. The arguments are the contents of its files in /proc."""
 
     def __init__(self, uid_map: str, gid_map: str, setgroups: str) -> None:
         self.uids, self.gids = _count(uid_map), _count(gid_map)
@@ -22,7 +22,7 @@ class Rights:
         """The prefix of the extended attributes of overlayfs."""
 
     def owner(self, uid: int, gid: int) -> tuple[int, int]:
-        """The owner that a file can have in place of this one: root stands in for an id that does not exist."""
+        """Map an owner to one that a file can have here: an ID that does not exist becomes root."""
         return uid if uid < self.uids else 0, gid if gid < self.gids else 0
 
 
@@ -34,7 +34,7 @@ def _count(id_map: str) -> int:
 
 
 def read_rights() -> Rights:
-    """The rights in this process's user namespace. A kernel without user namespaces has only the machine's."""
+    """Read the privileges in this process's user namespace. Without user namespaces they are unrestricted."""
     if not os.path.exists("/proc/self/uid_map"):
         return Rights(f"0 0 {ALL_IDS}", f"0 0 {ALL_IDS}", "allow")
     texts = []
@@ -47,11 +47,11 @@ def read_rights() -> Rights:
 RIGHTS = read_rights()
 
 CAP_NET_ADMIN, CAP_SYS_ADMIN = 12, 21
-NO_CONTAINERS = "no container starts here, as root lacks CAP_SYS_ADMIN or CAP_NET_ADMIN: 'ctl doctor' has the remedy"
+NO_CONTAINERS = "cannot run containers: root lacks CAP_SYS_ADMIN or CAP_NET_ADMIN; run 'ctl doctor' for a fix"
 
 
 def may_isolate() -> bool:
-    """Whether this process may make namespaces and networks. Root of a container that is not privileged may not."""
+    """Whether this process can create namespaces and networks. Root in an unprivileged container cannot."""
     with open("/proc/self/status", "rb") as file:
         effective = int(file.read().partition(b"\nCapEff:")[2].split()[0], 16)
     return bool(effective >> CAP_NET_ADMIN & effective >> CAP_SYS_ADMIN & 1)

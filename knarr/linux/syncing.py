@@ -1,4 +1,4 @@
-"""Makes many files durable at once: an unpacked layer, an extracted archive.
+"""Make many files durable at once, such as an unpacked layer or an extracted archive.
 
 fsync(2) of each file waits only for these files. syncfs(2) waits for everything that any process has written to the
 file system, but is about three times as fast for thousands of small files. So syncfs is used only for large trees, and
@@ -54,8 +54,8 @@ def sync_paths(root: int, paths: Sequence[str]) -> None:
         _apply(fsync, root, paths)
         return
     with ThreadPoolExecutor(THREADS, "sync") as pool:
-        for share in [pool.submit(_apply, fsync, root, paths[first::THREADS]) for first in range(THREADS)]:
-            share.result()
+        for future in [pool.submit(_apply, fsync, root, paths[first::THREADS]) for first in range(THREADS)]:
+            future.result()
 
 
 def walk(top: Path) -> Iterator[tuple[str, os.stat_result]]:

@@ -389,5 +389,5 @@ NUMBERS: dict[str, tuple[int | None, int | None]] = {
 
 
 def number_of(name: str, machine: str) -> int | None:
-    """The number of call ``name`` on ``machine`` (``x86_64`` or ``aarch64``), None when that has no such call."""
+    """Return the number of call ``name`` on ``machine`` (``x86_64`` or ``aarch64``); None if it does not exist."""
     return NUMBERS.get(name, (None, None))[("x86_64", "aarch64").index(machine)]

@@ -16,11 +16,11 @@ OPEN_MAX = 32
 
 
 def make_top(top: Path) -> None:
-    """Make a directory, if it is missing, for trees that have nothing to do with each other. Raises OSError.
+    """Create a directory, if it is missing, that holds unrelated trees. Raises OSError.
 
-    On an ext4 without a journal, as many microVMs have, this sets the flag T (chattr(1)), which spreads the trees over
-    the disk. Without it, a process that creates a file there waits until the kernel has looked at every nearby inode
-    that was freed within the last minute.
+    On ext4 without a journal, which many microVMs use, this sets the T flag (chattr(1)) to spread the trees over the
+    disk. Without it, a process that creates a file there waits until the kernel has checked every nearby inode that
+    was freed within the last minute.
     """
     top.mkdir(parents=True, exist_ok=True, mode=0o700)
     if not _lacks_journal(top):
@@ -46,8 +46,8 @@ def _lacks_journal(path: Path) -> bool:
 
 
 def remove_tree(top: Path) -> None:
-    """Remove a directory and all below it; links are not followed, and mounts are left alone with all that is in them.
-    What cannot be removed stays. Idempotent.
+    """Remove a directory and its contents. Links are not followed, and mounts and their contents are left alone.
+    Entries that cannot be removed are skipped. Idempotent.
 
     Not recursive: each directory that is found is moved up into ``top`` and emptied later. So neither the stack, nor
     the number of open descriptors, nor the length of a path grows with the depth.
@@ -71,7 +71,7 @@ def remove_tree(top: Path) -> None:
 def _sweep(top: int, directory: int, names: Iterator[str]) -> bool:
     """Empty ``directory``. Files are removed. In ``top``, subdirectories are removed with their contents; elsewhere
     they are moved to ``top``, under the next of ``names``. Returns whether anything was removed or moved."""
-    went = False
+    progressed = False
     with os.scandir(directory) as entries:
         for entry in entries:
             try:
@@ -83,15 +83,15 @@ def _sweep(top: int, directory: int, names: Iterator[str]) -> bool:
                     os.rename(entry.name, next(names), src_dir_fd=directory, dst_dir_fd=top)
             except OSError:
                 continue
-            went = True
-    return went
+            progressed = True
+    return progressed
 
 
 def _remove_child(top: int, name: str, names: Iterator[str]) -> None:
     """Remove a subdirectory of ``top`` with its contents. Raises OSError for a mount point, which stays."""
-    own = next(names)
-    os.rename(name, own, src_dir_fd=top, dst_dir_fd=top)  # fails for a mount point: else all that is mounted would go
-    name = own
+    temp_name = next(names)
+    os.rename(name, temp_name, src_dir_fd=top, dst_dir_fd=top)  # fails for a mount point, which protects its contents
+    name = temp_name
     fd = os.open(name, _DIRECTORY, dir_fd=top)
     try:
         while _sweep(top, fd, names):
@@ -105,8 +105,8 @@ class _Level:
     """A directory that is being measured: the bytes and the number of its entries, and the names of the subdirectories
     that are still to be measured. Raises OSError."""
 
-    def __init__(self, name: Path | str, above: int | None = None) -> None:
-        self.fd = os.open(name, _DIRECTORY, dir_fd=above)
+    def __init__(self, name: Path | str, parent_fd: int | None = None) -> None:
+        self.fd = os.open(name, _DIRECTORY, dir_fd=parent_fd)
         self.size = self.count = 0
         self.waiting: list[str] = []
         try:
@@ -132,10 +132,9 @@ class _Level:
         os.close(self.fd)
         self.fd = -1
 
-    def resume(self, below: int) -> None:
-        """Open it again as the parent of the directory ``below``, unless that has been moved elsewhere. Raises
-        OSError."""
-        fd = os.open("..", _DIRECTORY, dir_fd=below)
+    def resume(self, child_fd: int) -> None:
+        """Reopen the directory as the parent of ``child_fd``, unless that child has been moved. Raises OSError."""
+        fd = os.open("..", _DIRECTORY, dir_fd=child_fd)
         if os.path.samestat(os.fstat(fd), self._identity):
             self.fd = fd
         else:
@@ -154,31 +153,31 @@ def disk_usage(directory: Path) -> tuple[int, int]:
         return 0, 1
     size, count = levels[0].size, levels[0].count + 1
     while levels:
-        here = levels[-1]
-        if not here.waiting:
+        current = levels[-1]
+        if not current.waiting:
             _leave(levels)
             continue
         try:
-            below = _Level(here.waiting.pop(), here.fd)
+            child = _Level(current.waiting.pop(), current.fd)
         except OSError:
             continue
-        size, count = size + below.size, count + below.count
+        size, count = size + child.size, count + child.count
         if len(levels) > OPEN_MAX:
-            here.set_aside()
-        levels.append(below)
+            current.set_aside()
+        levels.append(child)
     return size, count
 
 
 def _leave(levels: list[_Level]) -> None:
     """Return to the parent. If it cannot be found, return to the nearest ancestor that is open."""
-    left = levels.pop()
+    finished = levels.pop()
     try:
         if levels and levels[-1].fd < 0:
-            levels[-1].resume(left.fd)
+            levels[-1].resume(finished.fd)
     except OSError:
         pass  # the parent has been removed or moved
     finally:
-        os.close(left.fd)
+        os.close(finished.fd)
     while levels and levels[-1].fd < 0:
         levels.pop()
 
@@ -187,6 +186,6 @@ def directories(top: Path) -> Iterator[Path]:
     """``top`` and every directory below it, parents first; links are not followed. Raises OSError."""
     pending = [top]
     while pending:
-        yield (here := pending.pop())
-        with os.scandir(here) as entries:
-            pending += [here / entry.name for entry in entries if entry.is_dir(follow_symlinks=False)]
+        yield (current := pending.pop())
+        with os.scandir(current) as entries:
+            pending += [current / entry.name for entry in entries if entry.is_dir(follow_symlinks=False)]

@@ -29,13 +29,13 @@ READ_BYTES = 1 << 16
 
 PORT_DEFAULT = "443"
 CONNECT_TIMEOUT_S = 10.0
-"""How long another machine may take to accept a connection."""
+"""How long a remote host may take to accept a connection."""
 KEEPALIVE_INTERVAL_S, KEEPALIVE_PROBE_INTERVAL_S, KEEPALIVE_PROBES = 30, 5, 3
 """TCP keepalive: the silence before the first probe, the interval between probes, and their number."""
 
-NOT_GRPC = "what answers there does not speak gRPC"
+NOT_GRPC = "the endpoint does not speak gRPC"
 LOST = "the connection was lost"
-NOT_WELCOME = "it ended the connection before it said anything, as servers do that do not accept our certificate"
+NOT_WELCOME = "the server closed the connection without a response; it may have rejected the client certificate"
 
 
 def _connect(endpoint: str, tls: ssl.SSLContext | None, timeout_s: float) -> Any:
@@ -84,14 +84,14 @@ class Connection(Events):
         self._is_secure = tls is not None
         self._is_reusable = True
         """Whether another call may use this connection."""
-        self._ends_at: float | None = None
+        self._deadline: float | None = None
         """The deadline of the call."""
-        self._arrived = bytearray()
-        """Bytes of messages that are not yet handed out."""
-        self._end: dict[str, str] | None = None
+        self._received = bytearray()
+        """Received message bytes that have not been yielded yet."""
+        self._trailers: dict[str, str] | None = None
         """The trailers of the call; None until it has ended."""
         self._failure = ""
-        """Why the call cannot end. The messages that came before are still handed out."""
+        """Why the call cannot complete. Messages received earlier are still yielded."""
         self._core = Core(self, True, time.monotonic)
         settings = {frames.SETTINGS_HEADER_TABLE_SIZE: 0, frames.SETTINGS_INITIAL_WINDOW_SIZE: OUR_WINDOW_BYTES}
         self._core.begin(settings, OUR_WINDOW_BYTES)
@@ -101,7 +101,7 @@ class Connection(Events):
         self._socket.close()
 
     def may_go_on(self) -> bool:
-        """Whether another call may use the connection. Bytes that arrived after the last call may announce its end."""
+        """Whether another call may use the connection. Bytes received after the last call may be a GOAWAY."""
         from select import select
 
         return self._is_reusable and not select([self._socket], [], [], 0)[0]
@@ -113,23 +113,23 @@ class Connection(Events):
         stream = self._begin(method, metadata, timeout_s)
         for request in requests:
             self._send(stream, b"\0" + len(request).to_bytes(4) + request)
-            if self._end is not None:
+            if self._trailers is not None:
                 self._is_reusable = False  # the service waits for the rest of the request
                 break
         else:
             self._core.end(stream)
         while True:
-            while (end := 5 + int.from_bytes(self._arrived[1:5])) <= len(self._arrived):
-                yield bytes(self._arrived[5:end])
-                del self._arrived[:end]
-            if self._end is not None:
-                return self._end
-            self._hear()
+            while (end := 5 + int.from_bytes(self._received[1:5])) <= len(self._received):
+                yield bytes(self._received[5:end])
+                del self._received[:end]
+            if self._trailers is not None:
+                return self._trailers
+            self._receive()
 
     def _begin(self, method: str, metadata: Metadata, timeout_s: float | None) -> Stream:
-        self._end, self._ends_at, self._failure = None, None, ""
+        self._trailers, self._deadline, self._failure = None, None, ""
         if timeout_s is not None:
-            self._ends_at = time.monotonic() + timeout_s
+            self._deadline = time.monotonic() + timeout_s
             metadata = (*metadata, ("grpc-timeout", f"{round(timeout_s * 1e3)}m"))
         fields = (
             (":method", "POST"),
@@ -146,38 +146,38 @@ class Connection(Events):
         return stream
 
     def _send(self, stream: Stream, data: bytes) -> None:
-        """Send a message as fast as the windows allow. A short one leaves with the next frames, because the service
-        wakes up for every write."""
+        """Send a message as fast as flow control allows. A short one is batched with the next frames, because every
+        write wakes up the server."""
         core = self._core
         if core.fits(stream, len(data)):
             core.send(frames.frame(frames.DATA, 0, stream.id, data))
         else:
             core.write(stream, [data])
-        while stream.pending and self._end is None:
+        while stream.pending and self._trailers is None:
             if min(core.window, stream.window) > 0:
                 self._flush()
                 core.pump(stream)
             else:
-                self._hear()
+                self._receive()
         if sum(map(len, core.out)) >= frames.WINDOW_DEFAULT:
             self._flush()
 
     def _flush(self) -> None:
         out, self._core.out = self._core.out, []
         if out:
-            self._limit_wait()
+            self._apply_deadline()
             self._socket.sendall(b"".join(out))
 
-    def _limit_wait(self) -> None:
+    def _apply_deadline(self) -> None:
         """Set the socket's timeout to the time that the call has left. After that the socket raises TimeoutError."""
-        self._socket.settimeout(None if self._ends_at is None else max(self._ends_at - time.monotonic(), 1e-3))
+        self._socket.settimeout(None if self._deadline is None else max(self._deadline - time.monotonic(), 1e-3))
 
-    def _hear(self) -> None:
-        """Send what is collected, and handle what arrives next. Raises OSError if the call is lost."""
+    def _receive(self) -> None:
+        """Flush buffered frames, and handle the next incoming data. Raises OSError if the call is lost."""
         if self._failure:
             raise ConnectionError(self._failure)
         self._flush()
-        self._limit_wait()
+        self._apply_deadline()
         try:
             data = self._socket.recv(READ_BYTES)
         except ConnectionResetError:
@@ -186,28 +186,28 @@ class Connection(Events):
             raise ConnectionError(NOT_WELCOME if self._is_secure and not self._core.is_configured else LOST)
         try:
             self._core.receive(data)
-        except frames.ConnectionFault as fault:
-            raise ConnectionError(NOT_GRPC) from fault
+        except frames.ConnectionFault as err:
+            raise ConnectionError(NOT_GRPC) from err
 
     def on_data(self, stream: Stream, data: bytes, ends: bool) -> None:
         """See Events."""
         if ends:  # a gRPC response ends with trailers
             raise ConnectionError(NOT_GRPC)
-        self._arrived += data
+        self._received += data
         if stream.received > OUR_WINDOW_BYTES // 4:
             self._core.credit(stream)
 
     def on_headers(self, stream: Stream | None, block: bytes, ends: bool) -> None:
         """See Events."""
         if stream is not None and ends:
-            self._end = read_fields(block)
+            self._trailers = read_fields(block)
 
     def on_reset(self, stream: Stream, code: int) -> None:
         """See Events."""
-        self._failure = "the service broke off"
+        self._failure = "the server reset the stream"
 
     def on_goaway(self, last: int, text: str) -> None:
         """See Events."""
         self._is_reusable = False
         if last < self._core.last_stream:
-            self._failure = text or "the service stops"
+            self._failure = text or "the server is shutting down"

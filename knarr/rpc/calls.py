@@ -11,6 +11,7 @@ import sys
 
 from knarr.rpc.blocking import Connection
 from knarr.rpc.plain import Method
+from knarr.rpc.targets import NOT_CONNECTED
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -31,12 +32,8 @@ CODES = (
 )
 
 
-NOT_CONNECTED = "failed to connect to all addresses"
-"""How grpcio's error begins when there was no connection on which to send the request."""
-
-
 class CallFailed(Exception):
-    """The service returned an error, or cannot be reached. ``is_unsent``: it has certainly not seen the request."""
+    """The service returned an error, or is unreachable. ``is_unsent``: it definitely did not receive the request."""
 
     def __init__(
         self, code: str, details: str, metadata: Mapping[str, str | bytes] | None = None, is_unsent: bool = False
@@ -58,22 +55,14 @@ def failure_of(err: BaseException) -> CallFailed | None:
     return CallFailed(err.code().name, details, dict(pairs), is_unsent=details.startswith(NOT_CONNECTED))
 
 
-def target_of(address: str) -> str:
-    """Convert ``host:port``, ``http(s)://host:port`` or ``unix:///path`` to gRPC's form: only ``unix:`` stays."""
-    for scheme in ("http://", "https://"):
-        if address.startswith(scheme):
-            return address.removeprefix(scheme).rstrip("/")
-    return address
-
-
-def finish(work: Coroutine[Any, Any, T]) -> T:
+def finish(coroutine: Coroutine[Any, Any, T]) -> T:
     """Run a coroutine that awaits only calls of a :class:`Service`. Raises what the coroutine raises."""
     try:
-        work.send(None)
+        coroutine.send(None)
     except StopIteration as end:
         return end.value
-    work.close()
-    raise RuntimeError("this coroutine waits for something else than our calls: it needs an event loop")
+    coroutine.close()
+    raise RuntimeError("this coroutine awaits something other than blocking gRPC calls: it needs an event loop")
 
 
 def methods_of(service: ServiceDescriptor) -> dict[str, Method]:
@@ -81,10 +70,12 @@ def methods_of(service: ServiceDescriptor) -> dict[str, Method]:
     from google.protobuf.message_factory import GetMessageClass
 
     return {
-        each.name: Method(
-            f"/{service.full_name}/{each.name}", GetMessageClass(each.output_type).FromString, each.client_streaming
+        method.name: Method(
+            f"/{service.full_name}/{method.name}",
+            GetMessageClass(method.output_type).FromString,
+            method.client_streaming,
         )
-        for each in service.methods
+        for method in service.methods
     }
 
 
@@ -116,7 +107,7 @@ class Service:
 
         def ask(request: Any, metadata: Metadata = (), timeout: float | None = None) -> Answer:
             requests = request if method.takes_stream else (request,)
-            sent = (each.SerializeToString() for each in requests)
+            sent = (message.SerializeToString() for message in requests)
             return Answer(method.parse, self._call(method.path, sent, metadata, timeout))
 
         return ask
@@ -131,12 +122,12 @@ class Service:
         self, method: str, requests: Iterable[bytes], metadata: Metadata, timeout_s: float | None
     ) -> Generator[bytes, None, None]:
         """Yield the response messages as they arrive. Raises CallFailed."""
-        connection = self._connected()
+        connection = self._get_connection()
         try:
             trailers = yield from connection.run(method, requests, metadata, timeout_s)
         except TimeoutError as err:
             connection.close()
-            raise CallFailed("DEADLINE_EXCEEDED", "no answer in time") from err
+            raise CallFailed("DEADLINE_EXCEEDED", "timed out waiting for a response") from err
         except OSError as err:
             connection.close()
             raise _unavailable(err) from err
@@ -147,7 +138,7 @@ class Service:
         self._idle = connection
         _check(trailers)
 
-    def _connected(self) -> Connection:
+    def _get_connection(self) -> Connection:
         """Return the previous call's connection if it can be reused, else a new one. Raises CallFailed."""
         idle, self._idle = self._idle, None
         if idle is not None:
@@ -185,8 +176,8 @@ class Answer:
     def __await__(self) -> Generator[Any, None, Any]:
         """Return the message. Raises CallFailed."""
         yield from ()
-        [answer] = self._messages
-        return self._parse(answer)
+        [response] = self._messages
+        return self._parse(response)
 
     def __aiter__(self) -> Self:
         """Iterate over the messages as they arrive."""

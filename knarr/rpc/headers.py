@@ -13,7 +13,7 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-_INDEXED, _REMEMBERED, _TABLE_SIZE, _COMPRESSED = 0x80, 0x40, 0x20, 0x80
+_INDEXED, _INCREMENTAL, _TABLE_SIZE, _COMPRESSED = 0x80, 0x40, 0x20, 0x80
 
 
 def write_fields(fields: Iterable[tuple[str, str]]) -> bytes:
@@ -39,43 +39,43 @@ def _number(value: int, bits: int) -> bytes:
 
 
 def read_fields(block: bytes) -> dict[str, str]:
-    """Decode the fields whose names are not in the static table. Raises IndexError for a block that is cut off."""
-    fields, at = {}, 0
-    while at < len(block):
-        kind = block[at]
+    """Decode the fields whose names are not in the static table. Raises IndexError for a truncated block."""
+    fields, offset = {}, 0
+    while offset < len(block):
+        kind = block[offset]
         if kind & _INDEXED:
-            _, at = _read_number(block, at, 7)
-        elif kind & (_REMEMBERED | _TABLE_SIZE) == _TABLE_SIZE:
-            _, at = _read_number(block, at, 5)
+            _, offset = _read_number(block, offset, 7)
+        elif kind & (_INCREMENTAL | _TABLE_SIZE) == _TABLE_SIZE:
+            _, offset = _read_number(block, offset, 5)
         else:
-            known, at = _read_number(block, at, 6 if kind & _REMEMBERED else 4)
-            name, at = ("", at) if known else _read_text(block, at)
-            value, at = _read_text(block, at)
+            known, offset = _read_number(block, offset, 6 if kind & _INCREMENTAL else 4)
+            name, offset = ("", offset) if known else _read_text(block, offset)
+            value, offset = _read_text(block, offset)
             if name:
                 fields[name] = value
     return fields
 
 
-def _read_text(block: bytes, at: int) -> tuple[str, int]:
-    compressed = block[at] & _COMPRESSED
-    size, at = _read_number(block, at, 7)
-    data = block[at : at + size]
+def _read_text(block: bytes, offset: int) -> tuple[str, int]:
+    compressed = block[offset] & _COMPRESSED
+    size, offset = _read_number(block, offset, 7)
+    data = block[offset : offset + size]
     if compressed:
         from hpack.huffman_table import decode_huffman
 
         data = decode_huffman(data)
-    return data.decode("utf-8", "replace"), at + size
+    return data.decode("utf-8", "replace"), offset + size
 
 
-def _read_number(block: bytes, at: int, bits: int) -> tuple[int, int]:
+def _read_number(block: bytes, offset: int, bits: int) -> tuple[int, int]:
     """Decode an integer that begins in the lower ``bits`` of the first byte; return it and the offset after it."""
     full = (1 << bits) - 1
-    value, at = block[at] & full, at + 1
+    value, offset = block[offset] & full, offset + 1
     if value < full:
-        return value, at
+        return value, offset
     shift = 0
     while True:
-        value += (block[at] & 0x7F) << shift
-        at, shift = at + 1, shift + 7
-        if not block[at - 1] & 0x80:
-            return value, at
+        value += (block[offset] & 0x7F) << shift
+        offset, shift = offset + 1, shift + 7
+        if not block[offset - 1] & 0x80:
+            return value, offset

@@ -1,4 +1,4 @@
-"""A gRPC server that also answers ``GET /metrics`` over HTTP/1 on the same port, in Prometheus' text format."""
+"""A gRPC server that also serves ``GET /metrics`` over HTTP/1 on the same port, in Prometheus' text format."""
 
 from collections.abc import Awaitable, Callable, Mapping
 from typing import TYPE_CHECKING, Any
@@ -21,7 +21,7 @@ CODES = [
 """Go's names for the gRPC status codes, by number."""
 
 Describe = Callable[[Text], Awaitable[None]]
-"""Adds a service's own metrics to the page. Those of the process are there already."""
+"""Adds a service's own metrics to the page. The process metrics are added automatically."""
 
 
 TEXT_FORMAT = {"Content-Type": "text/plain; version=0.0.4"}
@@ -36,18 +36,18 @@ async def page(describe: Describe) -> str:
 
 
 def measured_server(describe: Describe, objection: Callable[[bytes], str] | None = None) -> "SharedServer":
-    """Like ``serving.new_server``, with the page. ``objection`` says why the holder of a certificate, in DER, may not
-    read it; empty if they may."""
+    """Like ``serving.new_server``, with a metrics page. ``objection`` returns the reason why the holder of a DER
+    certificate may not read it; empty if access is allowed."""
 
     def load() -> "Callable[[], web.Server]":
         from aiohttp import web
 
         async def answer(request: web.BaseRequest) -> web.Response:
             if request.path != "/metrics":
-                return web.Response(status=404, text="404 page not found: there is /metrics\n")
+                return web.Response(status=404, text="404 page not found: only /metrics is served\n")
             tls = request.get_extra_info("ssl_object")
-            if objection and tls and (why := objection(tls.getpeercert(binary_form=True))):
-                return web.Response(status=403, text=f"{why}\n")
+            if objection and tls and (denial := objection(tls.getpeercert(binary_form=True))):
+                return web.Response(status=403, text=f"{denial}\n")
             return web.Response(text=await page(describe), headers=TEXT_FORMAT)
 
         return lambda: web.Server(answer, access_log=None)
@@ -76,8 +76,8 @@ def tell_calls(text: Text, server: "http2.Server", methods: Mapping[str, str]) -
 
     A series must begin at 0, since Prometheus cannot see the first increase of one that begins at 1.
     """
-    under_way, handled = server.under_way(), server.handled
-    started = [(labels, sum(handled[path]) + under_way[path]) for path, labels in methods.items()]
+    in_flight, handled = server.under_way(), server.handled
+    started = [(labels, sum(handled[path]) + in_flight[path]) for path, labels in methods.items()]
     text.counters("grpc_server_started_total", "Number of RPCs started on the server.", started)
     ended = [
         (f'grpc_code="{code}",{labels}', count)

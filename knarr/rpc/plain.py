@@ -89,14 +89,14 @@ class Message:
         value = self.__dict__.get(field.name)
         if field.shape == "map":
             entry: Any = self.kinds[field.kind].default
-            return [entry(key=key, value=each) for key, each in (value or {}).items()]
+            return [entry(key=key, value=item) for key, item in (value or {}).items()]
         if field.shape == "repeated":
             return value or ()
         return (value,) if value or (field.shape == "oneof" and value is not None) else ()
 
     @classmethod
     def FromString(cls, data: bytes) -> Self:
-        """Decode a message; unknown fields are skipped. Raises IndexError for a number that is cut off."""
+        """Decode a message; unknown fields are skipped. Raises IndexError for a truncated number."""
         message = cls()
         for number, value in _read(data):
             if number in cls.fields:
@@ -122,25 +122,27 @@ def _number(value: int) -> bytes:
 
 def _read(data: bytes) -> Iterator[tuple[int, int | bytes]]:
     """Yield the number of each field and its encoded value."""
-    at = 0
-    while at < len(data):
-        key, at = _read_number(data, at)
-        value, at = _read_number(data, at) if key & 7 in (NUMBER, SIZED) else ({FIXED_64: 8, FIXED_32: 4}[key & 7], at)
+    offset = 0
+    while offset < len(data):
+        key, offset = _read_number(data, offset)
+        value, offset = (
+            _read_number(data, offset) if key & 7 in (NUMBER, SIZED) else ({FIXED_64: 8, FIXED_32: 4}[key & 7], offset)
+        )
         if key & 7 == NUMBER:
             yield key >> 3, value
         else:
-            yield key >> 3, data[at : at + value]
-            at += value
+            yield key >> 3, data[offset : offset + value]
+            offset += value
 
 
-def _read_number(data: bytes, at: int) -> tuple[int, int]:
+def _read_number(data: bytes, offset: int) -> tuple[int, int]:
     """Decode a number; return it and the offset after it."""
     value = shift = 0
     while True:
-        value |= (data[at] & 0x7F) << shift
-        at, shift = at + 1, shift + 7
-        if data[at - 1] < 0x80:
-            return value, at
+        value |= (data[offset] & 0x7F) << shift
+        offset, shift = offset + 1, shift + 7
+        if data[offset - 1] < 0x80:
+            return value, offset
 
 
 class Method:
@@ -165,7 +167,9 @@ def contract(tables: Any) -> Any:
         messages[name] = message_class
         kinds[name] = Kind(message_class, message_class.SerializeToString, message_class.FromString)
     services = {
-        service: {name: Method(path, kinds[answer].read, streams) for name, (path, answer, streams) in methods.items()}
+        service: {
+            name: Method(path, kinds[response].read, streams) for name, (path, response, streams) in methods.items()
+        }
         for service, methods in tables.SERVICES.items()
     }
     return SimpleNamespace(services=services, **messages)

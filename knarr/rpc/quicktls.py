@@ -1,7 +1,7 @@
 """Mutual TLS for the blocking client of short commands, without the module ``ssl``.
 
-``ssl`` loads longer than such a command takes otherwise. It is a layer over Python's own binding to OpenSSL,
-``_ssl``, which this module uses directly, for clients that check the server's certificate and name.
+Importing ``ssl`` takes longer than the rest of such a command. It is a layer over Python's OpenSSL binding, ``_ssl``,
+which this module uses directly, for clients that verify the server's certificate and name.
 """
 
 from __future__ import annotations
@@ -63,7 +63,7 @@ class Connection:
             rest = rest[self._tls.write(rest) :]
 
     def recv(self, size: int) -> bytes:
-        """Some bytes, at most ``size``; none at the end. Raises OSError."""
+        """Receive at most ``size`` bytes; empty at the end of the stream. Raises OSError."""
         try:
             data: bytes = self._tls.read(size)
         except (_ssl.SSLEOFError, _ssl.SSLZeroReturnError):

@@ -19,8 +19,8 @@ from typing import TYPE_CHECKING, Any, TypeVar
 import grpc
 
 from knarr.process import DRAIN_S, add_flags, configure_logging, require_root, run
-from knarr.rpc.calls import target_of
 from knarr.rpc.reloading_channel import ReloadingChannel
+from knarr.rpc.targets import target_of
 from knarr.rpc.tls import TLS
 
 if TYPE_CHECKING:
@@ -58,21 +58,21 @@ CHANNEL_OPTIONS: list[tuple[str, Any]] = [
 
 BY_FILE: tuple[tuple[str, Any], ...] = (("grpc.default_authority", "localhost"), ("grpc.keepalive_time_ms", 310_000))
 """Options of a channel to a Unix socket. Servers in Go, such as containerd and CSI drivers, end the calls of a client
-that pings more often than every five minutes. Pings are not needed there: the kernel reports the end of the server."""
+that pings more often than every five minutes. Pings are not needed there: the kernel reports when the server exits."""
 
 CONNECT_TIMEOUT_MS, CONNECT_TIMEOUT_HERE_MS = 3_000, 20_000
-"""How long one attempt to connect may take, TLS included. A program on this machine has longer: if it is gone, the
-kernel says so at once, and if it is slow, each further attempt would make it slower."""
+"""The timeout of one connection attempt, TLS included. A local server gets longer: if it is down, the kernel reports
+that immediately, and if it is slow, each retry would make it slower."""
 
 ONE_OF_SEVERAL: tuple[tuple[str, Any], ...] = (
     ("grpc.keepalive_time_ms", 1_000),
     ("grpc.keepalive_timeout_ms", 1_500),
     ("grpc.http2.ping_timeout_ms", 1_500),  # without it, a silent server is noticed only after a minute
     ("grpc.http2.max_pings_without_data", 0),
-    ("grpc.min_reconnect_backoff_ms", CONNECT_TIMEOUT_MS),  # also on this machine
+    ("grpc.min_reconnect_backoff_ms", CONNECT_TIMEOUT_MS),  # also for local servers
     ("grpc.max_reconnect_backoff_ms", 500),
 )
-"""Options of a channel to one of several servers: a silent one is given up after 2.5 s, because another can answer."""
+"""Options of a channel to one of several servers: an unresponsive one is dropped after 2.5 s in favor of another."""
 
 REFLECTION = "grpc.reflection.v1alpha.ServerReflection"
 
@@ -83,12 +83,12 @@ KEEPALIVE_INTERVAL_S = 60.0
 """How long a client may be silent before the server sends it a PING."""
 
 KEEPALIVE_TIMEOUT_S = 20.0
-"""How long the client may take to answer the PING before the server closes the connection and cancels its calls."""
+"""How long the client may take to acknowledge the PING before the server disconnects it and cancels its calls."""
 
 
 def later_wins(*options: Sequence[tuple[str, Any]]) -> list[tuple[str, Any]]:
     """Merge options; the last value of a name counts. gRPC itself would use the first."""
-    return [*{name: value for some in options for name, value in some}.items()]
+    return [*{name: value for group in options for name, value in group}.items()]
 
 
 def open_channel(
@@ -97,16 +97,16 @@ def open_channel(
     """A channel to ``address``, mutual TLS when ``tls`` is given. ``server_name`` overrides the name checked in the
     server's certificate. New calls use renewed files. The caller closes it."""
     target = target_of(address)
-    is_here = target.startswith(("unix:", "127.", "localhost:", "[::1]:"))
-    timeout_ms = CONNECT_TIMEOUT_HERE_MS if is_here else CONNECT_TIMEOUT_MS
+    is_local = target.startswith(("unix:", "127.", "localhost:", "[::1]:"))
+    timeout_ms = CONNECT_TIMEOUT_HERE_MS if is_local else CONNECT_TIMEOUT_MS
     # Despite its name, this option is the timeout of one attempt to connect.
-    usual = [("grpc.min_reconnect_backoff_ms", timeout_ms), *(BY_FILE if target.startswith("unix:") else ())]
-    chosen = later_wins(CHANNEL_OPTIONS, usual, options)
+    defaults = [("grpc.min_reconnect_backoff_ms", timeout_ms), *(BY_FILE if target.startswith("unix:") else ())]
+    merged = later_wins(CHANNEL_OPTIONS, defaults, options)
     if tls is None:
-        return grpc.aio.insecure_channel(target, options=chosen)
+        return grpc.aio.insecure_channel(target, options=merged)
     if server_name is not None:
-        chosen.append(("grpc.ssl_target_name_override", server_name))
-    channel: Any = ReloadingChannel(tls, lambda credentials: grpc.aio.secure_channel(target, credentials, chosen))
+        merged.append(("grpc.ssl_target_name_override", server_name))
+    channel: Any = ReloadingChannel(tls, lambda credentials: grpc.aio.secure_channel(target, credentials, merged))
     return channel
 
 
@@ -118,7 +118,7 @@ def new_server() -> "Server":
 
 
 def shared_server(load: "Load") -> "SharedServer":
-    """Likewise, with HTTP/1 on the same port; ``load`` makes the server for it."""
+    """Like :func:`new_server`, with HTTP/1 on the same port; ``load`` creates the HTTP/1 server."""
     from knarr.rpc.shared_port import SharedServer
 
     return SharedServer(load, RECEIVE_BYTES_MAX, KEEPALIVE_INTERVAL_S, KEEPALIVE_TIMEOUT_S)
@@ -151,7 +151,7 @@ class Reflection(grpc.GenericRpcHandler):
 
 
 class AddressInUse(OSError):
-    """The listen address cannot be bound; the message names it and says what to do."""
+    """The listen address cannot be bound; the message names it and suggests a remedy."""
 
 
 @asynccontextmanager
@@ -162,16 +162,16 @@ async def running(
     services: Sequence[str] = (),
     insecure: Iterable[str] = (),
 ) -> AsyncIterator["health.aio.HealthServicer"]:
-    """Serve ``server``, ours or grpcio's, on the ``listen`` addresses for the length of the block, then drain it.
+    """Run ``server``, knarr's or grpcio's, on the ``listen`` addresses for the duration of the block, then drain it.
 
-    Health answers SERVING for "" and every name in ``services``; reflection lists them. ``tls`` applies to ``listen``
+    Health reports SERVING for "" and every name in ``services``; reflection lists them. ``tls`` applies to ``listen``
     but never to ``unix:`` addresses; ``insecure`` addresses are plaintext. Raises AddressInUse.
     """
     # Imported here: clients do not need them and should start fast.
     from grpc_health.v1 import health, health_pb2, health_pb2_grpc
 
-    healthy = health.aio.HealthServicer()
-    health_pb2_grpc.add_HealthServicer_to_server(healthy, server)
+    health_servicer = health.aio.HealthServicer()
+    health_pb2_grpc.add_HealthServicer_to_server(health_servicer, server)
     server.add_generic_rpc_handlers([Reflection([*services, health.SERVICE_NAME, REFLECTION])])
     for address in listen:
         _bind(server, address, None if address.startswith("unix:") else tls)
@@ -179,11 +179,11 @@ async def running(
         _bind(server, address, None)
     await server.start()
     for name in ("", *services):
-        await healthy.set(name, health_pb2.HealthCheckResponse.SERVING)
+        await health_servicer.set(name, health_pb2.HealthCheckResponse.SERVING)
     try:
-        yield healthy
+        yield health_servicer
     finally:
-        await healthy.enter_graceful_shutdown()
+        await health_servicer.enter_graceful_shutdown()
         await server.stop(DRAIN_S)
 
 
@@ -196,8 +196,8 @@ def _bind(server: Any, address: str, tls: TLS | None) -> None:
             server.add_secure_port(target, tls.server_credentials())
     except RuntimeError as err:
         raise AddressInUse(
-            f"cannot listen on {address}: the address is in use or not this machine's; "
-            f"stop what holds it or choose another"
+            f"cannot listen on {address}: the address is in use or does not belong to this host; "
+            f"stop the process that uses it or choose another address"
         ) from err
 
 
@@ -205,7 +205,7 @@ S = TypeVar("S")
 
 
 def unimplemented(servicer: type[S]) -> type[S]:
-    """Decorate a generated servicer's subclass: rpcs it does not define answer UNIMPLEMENTED with a sentence."""
+    """Decorate a generated servicer's subclass: RPCs that it does not define return UNIMPLEMENTED with a message."""
     base = servicer.__mro__[1]
     for name in vars(base):
         if not name.startswith("_") and name not in vars(servicer):

@@ -20,13 +20,13 @@ _FIRST_BYTES_TIMEOUT_S = 20.0
 _STOP_TIMEOUT_S = 1.0
 
 Load = Callable[[], "Callable[[], web.Server]"]
-"""Imports what HTTP/1 needs, in a thread, and returns a function that makes the server on the event loop."""
+"""Imports what HTTP/1 needs, in a thread, and returns a function that creates the server on the event loop."""
 
 
 class SharedServer(http2.Server):
     """A gRPC server with HTTP/1 on the same ports.
 
-    Where TLS makes client certificates optional, gRPC clients need one all the same.
+    Where TLS makes client certificates optional, gRPC clients still need one.
     """
 
     application_protocols = ("http/1.1", "h2")  # gRPC clients offer h2 only; others offer both and get HTTP/1
@@ -39,7 +39,7 @@ class SharedServer(http2.Server):
 
     def new_protocol(self) -> asyncio.Protocol:
         """See http2.Server."""
-        return _FirstBytes(super().new_protocol, self._load_http)
+        return _ProtocolDetector(super().new_protocol, self._load_http)
 
     async def stop(self, grace: float | None) -> None:
         """See grpc.aio.Server."""
@@ -55,7 +55,7 @@ class SharedServer(http2.Server):
         return self._http()
 
 
-class _FirstBytes(asyncio.Protocol):
+class _ProtocolDetector(asyncio.Protocol):
     """Waits for a connection's first bytes, then passes it to the gRPC or the HTTP/1 protocol."""
 
     def __init__(self, grpc: Callable[[], asyncio.Protocol], http: Callable[[], Any]) -> None:
@@ -103,6 +103,10 @@ class _FirstBytes(asyncio.Protocol):
         protocol.data_received(self._data)
 
 
-def _lacks_certificate(secure: ssl.SSLObject | None) -> bool:
+def _lacks_certificate(ssl_object: ssl.SSLObject | None) -> bool:
     """True if the client could have sent a certificate, and has sent none."""
-    return secure is not None and secure.context.verify_mode is ssl.CERT_OPTIONAL and not secure.getpeercert(True)
+    return (
+        ssl_object is not None
+        and ssl_object.context.verify_mode is ssl.CERT_OPTIONAL
+        and not ssl_object.getpeercert(True)
+    )

@@ -62,9 +62,9 @@ class TLS:
 def default_context(
     purpose: ssl.Purpose = ssl.Purpose.SERVER_AUTH, cafile: str | None = None, cadata: str | None = None
 ) -> ssl.SSLContext:
-    """Like ``ssl.create_default_context``, but it takes the authorities that Go's programs take, on every Python.
+    """Like ``ssl.create_default_context``, but accept the same CAs as Go programs do, on every Python version.
 
-    Python 3.13 refuses those without key usage or key identifiers, as the recipes of Harbor and Kubernetes make them.
+    Python 3.13 rejects CAs without key usage or key identifiers, which the guides of Harbor and Kubernetes produce.
     """
     context = ssl.create_default_context(purpose, cafile=cafile, cadata=cadata)
     context.verify_flags = context.verify_flags & ~ssl.VERIFY_X509_STRICT | ssl.VERIFY_X509_PARTIAL_CHAIN
@@ -83,8 +83,8 @@ class Reloading(Generic[T]):
     def current(self) -> T:
         """Return the value for a new connection. While the files are unusable, that is the previous one."""
         with suppress(OSError):  # a renewal has written only some of the files; the next call tries again
-            if (written_at := self._tls.written_at()) != self._written_at:
-                self._value, self._written_at = self._build(), written_at
+            if (mtimes := self._tls.written_at()) != self._written_at:
+                self._value, self._written_at = self._build(), mtimes
         return self._value
 
 
@@ -103,7 +103,7 @@ class Renewing(ssl.SSLContext):
         if tls.mutual:
             self.verify_mode = ssl.CERT_OPTIONAL if tls.tokens else ssl.CERT_REQUIRED
             self.load_verify_locations(tls.ca)
-        self.sni_callback = _greet  # also called for clients that send no server name
+        self.sni_callback = _select_context  # also called for clients that send no server name
 
     def set_alpn_protocols(self, alpn_protocols: Iterable[str]) -> None:
         """See ssl. A context that replaces this one uses the same protocols."""
@@ -119,7 +119,7 @@ class Renewing(ssl.SSLContext):
                 current.set_alpn_protocols(self._protocols)
                 self._successor = current
         except OSError as err:  # perhaps not all files are written yet; the next connection tries again
-            import logging  # here: clients without it start faster
+            import logging  # imported lazily, so that clients start faster
 
             logging.getLogger(__name__).warning(
                 "cannot reload certificates: the previous ones stay in use", extra={"cause": str(err)}
@@ -127,6 +127,6 @@ class Renewing(ssl.SSLContext):
         return current
 
 
-def _greet(connection: ssl.SSLObject, name: str | None, context: ssl.SSLContext) -> None:
+def _select_context(connection: ssl.SSLObject, name: str | None, context: ssl.SSLContext) -> None:
     assert isinstance(context, Renewing)
     connection.context = context.newest()

@@ -1,6 +1,6 @@
-"""The token of a browser's WebSocket, which is in the name of a protocol: browsers send no other headers. Pure.
+"""The bearer token of a browser's WebSocket, sent as a subprotocol because browsers cannot set headers. Pure.
 
-Source: Kubernetes' apiserver, where ``base64url.bearer.authorization.k8s.io.TOKEN`` stands beside the real protocols.
+Source: Kubernetes' apiserver, where ``base64url.bearer.authorization.k8s.io.TOKEN`` is listed with the real protocols.
 """
 
 import base64
@@ -10,13 +10,13 @@ PREFIX = "base64url.bearer.authorization.k8s.io."
 
 
 def split(header: str) -> tuple[list[str], str | None]:
-    """The protocols of a ``Sec-WebSocket-Protocol`` header, and the token: None without one, "" for a damaged one."""
+    """Return the protocols of a ``Sec-WebSocket-Protocol`` header, and the token: None if absent, "" if invalid."""
     names = [name.strip() for name in header.split(",") if name.strip()]
     tokens = [name.removeprefix(PREFIX) for name in names if name.startswith(PREFIX)]
-    return [name for name in names if not name.startswith(PREFIX)], _decoded(tokens[0]) if tokens else None
+    return [name for name in names if not name.startswith(PREFIX)], _decode(tokens[0]) if tokens else None
 
 
-def _decoded(text: str) -> str:
+def _decode(text: str) -> str:
     try:
         return base64.b64decode(text + "=" * (-len(text) % 4), altchars=b"-_", validate=True).decode()
     except (binascii.Error, ValueError):

@@ -19,7 +19,7 @@ Take = Callable[[], Awaitable[bytes]]
 """Returns the client's next bytes; empty when the client has closed its half of the connection."""
 Give = Callable[[bytes], Awaitable[None]]
 Carry = Callable[[int, Take, Give], Awaitable[None]]
-"""Carries one connection to a port inside the pod, both ways, until the pod's side ends.
+"""Forwards one connection to a port inside the pod, in both directions, until the pod closes it.
 
 Raises OSError, whose text the client sees.
 """
@@ -36,7 +36,7 @@ class ChannelForwarder:
         self._websocket = websocket
         self._protocol = protocol
         self._ports = ports
-        self._carry = carry
+        self._forward_connection = carry
         self._inboxes: list[asyncio.Queue[bytes]] = [asyncio.Queue(INBOX_CHUNKS) for _ in ports]
         self._closed: set[int] = set()
 
@@ -64,7 +64,7 @@ class ChannelForwarder:
     async def _forward(self, index: int, port: int) -> None:
         failure = ""
         try:
-            await self._carry(port, self._inboxes[index].get, lambda chunk: self._send(2 * index, chunk))
+            await self._forward_connection(port, self._inboxes[index].get, lambda chunk: self._send(2 * index, chunk))
         except OSError as err:
             failure = f"error forwarding port {port} to pod: {err}"
         finally:

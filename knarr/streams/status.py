@@ -5,12 +5,12 @@ from typing import Any
 
 
 def success() -> dict[str, Any]:
-    """The command ended with 0, or the attached container ended."""
+    """The command exited with 0, or the attached container exited."""
     return {"metadata": {}, "status": "Success"}
 
 
 def exited(code: int) -> dict[str, Any]:
-    """The command ended with ``code``."""
+    """The command exited with ``code``."""
     if code == 0:
         return success()
     return {

@@ -24,15 +24,15 @@ FLUSH_POLL_S = 0.01, 0.5
 _background: set[asyncio.Task[Any]] = set()
 
 
-def in_background(work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
+def in_background(coroutine: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
     """Start a task that may outlive the handler of a request. Await it through ``asyncio.shield``."""
-    task = asyncio.create_task(work, name="stream-delivery")
+    task = asyncio.create_task(coroutine, name="stream-delivery")
     _background.add(task)
-    task.add_done_callback(_forget)
+    task.add_done_callback(_on_task_done)
     return task
 
 
-def _forget(task: asyncio.Task[Any]) -> None:
+def _on_task_done(task: asyncio.Task[Any]) -> None:
     _background.discard(task)
     if not task.cancelled() and (err := task.exception()):
         log.debug("a stream ended with an error", extra={"cause": repr(err)})

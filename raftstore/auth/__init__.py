@@ -1,1 +1,1 @@
-"""Authentication and authorisation: users, roles, permissions on key ranges, passwords and tokens."""
+"""Authentication and authorization: users, roles, permissions on key ranges, passwords and tokens."""

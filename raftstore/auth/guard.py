@@ -75,25 +75,25 @@ class Guard:
 
     def check_lease_write(self, who: Identity, id: int) -> None:
         """Check renewing, revoking or using a lease, which needs write permission for all its keys."""
-        self._each_key(who, self._lessor.leases.get(id), self._auth.check_write)
+        self._check_lease_keys(who, self._lessor.leases.get(id), self._auth.check_write)
 
     def check_lease_read(self, who: Identity, id: int) -> None:
         """Check listing a lease's keys, which needs read permission for all of them."""
-        self._each_key(who, self._lessor.leases.get(id), self._auth.check_read)
+        self._check_lease_keys(who, self._lessor.leases.get(id), self._auth.check_read)
 
     def check_leases_read(self, who: Identity) -> None:
         """Check listing all leases, which needs read permission for all their keys."""
         self._auth.check_known(who)
-        if self._auth.enabled and not self._may_everything(who):
+        if self._auth.enabled and not self._is_admin(who):
             for lease in self._lessor.leases.values():
-                self._each_key(who, lease, self._auth.check_read)
+                self._check_lease_keys(who, lease, self._auth.check_read)
 
-    def _each_key(self, who: Identity, lease: Lease | None, check: Callable[[Identity, bytes], None]) -> None:
-        if self._auth.enabled and lease is not None and not self._may_everything(who):
+    def _check_lease_keys(self, who: Identity, lease: Lease | None, check: Callable[[Identity, bytes], None]) -> None:
+        if self._auth.enabled and lease is not None and not self._is_admin(who):
             for key in lease.keys:
                 check(who, key)
 
-    def _may_everything(self, who: Identity) -> bool:
+    def _is_admin(self, who: Identity) -> bool:
         try:
             self._auth.check_admin(who)
         except EtcdError:

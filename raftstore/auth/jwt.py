@@ -76,7 +76,7 @@ def read_signer(method: str, public_file: Path | None, private_file: Path | None
         raise ValueError(f"cannot read {err.filename}: {err.strerror}") from err
     _check_kind(method, public)
     if private is not None and private.public_key() != public:
-        raise ValueError(f"{private_file} and {public_file} are not of one pair")
+        raise ValueError(f"{private_file} and {public_file} are not a key pair")
     return Signer(method, public, private)
 
 
@@ -86,4 +86,4 @@ def _check_kind(method: str, public: Any) -> None:
     else:
         fits = isinstance(public, ed25519.Ed25519PublicKey if method == "EdDSA" else rsa.RSAPublicKey)
     if not fits:
-        raise ValueError(f"the key is not of the kind that sign-method={method} needs")
+        raise ValueError(f"the key type does not match sign-method={method}")

@@ -18,13 +18,13 @@ def hash_password(password: str) -> bytes:
 
 
 def matches(password: str, hashed: bytes) -> bool:
-    """Whether ``hashed`` was made from ``password``. A malformed hash matches nothing."""
+    """Whether ``hashed`` is a hash of ``password``. A malformed hash matches nothing."""
     try:
-        name, log_n, r, p, salt, wanted = hashed.decode().split("$")
+        name, log_n, r, p, salt, expected = hashed.decode().split("$")
         if name != "scrypt":
             return False
         actual = _scrypt(password, base64.b64decode(salt), int(log_n), int(r), int(p))
-        return hmac.compare_digest(actual, base64.b64decode(wanted))
+        return hmac.compare_digest(actual, base64.b64decode(expected))
     except ValueError:
         return False
 

@@ -34,11 +34,11 @@ class Ranges:
             self._starts.append(start)
             self._ends.append(end)
 
-    def cover(self, wanted: Interval) -> bool:
-        """Whether every key of ``wanted`` is in the set. False for an empty interval."""
-        start, end = wanted
-        at = bisect_right(self._starts, start) - 1
-        if at < 0 or (end is not None and end <= start):
+    def cover(self, requested: Interval) -> bool:
+        """Whether every key of ``requested`` is in the set. False for an empty interval."""
+        start, end = requested
+        index = bisect_right(self._starts, start) - 1
+        if index < 0 or (end is not None and end <= start):
             return False
-        reach = self._ends[at]
+        reach = self._ends[index]
         return reach is None or (end is not None and end <= reach)

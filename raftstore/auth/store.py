@@ -79,7 +79,7 @@ class AuthStore:
         if self.enabled:
             self.enabled = False
             self._backend.set_fact(_FACT_ENABLED, b"")
-            self._changed()
+            self._bump_revision()
 
     # -- users ---------------------------------------------------------------------------------------------------
 
@@ -100,7 +100,7 @@ class AuthStore:
         self.user(name)
         del self.users[name]
         self._backend.set_fact(_user_fact(name), b"")
-        self._changed()
+        self._bump_revision()
 
     def change_password(self, name: str, password: bytes) -> None:
         """Set a password hash. Has no effect for a user created without a password. Raises UserNotFound."""
@@ -143,7 +143,7 @@ class AuthStore:
         name = user.name.decode()
         self.users[name] = user
         self._backend.set_fact(_user_fact(name), user.SerializeToString())
-        self._changed()
+        self._bump_revision()
 
     # -- roles ---------------------------------------------------------------------------------------------------
 
@@ -166,7 +166,7 @@ class AuthStore:
             if name in user.roles:
                 user.roles.remove(name)
                 self._backend.set_fact(_user_fact(user.name.decode()), user.SerializeToString())
-        self._changed()
+        self._bump_revision()
 
     def grant_permission(self, name: str, permission: Permission | None) -> None:
         """Add a permission to a role, or replace the one for the same range.
@@ -174,20 +174,20 @@ class AuthStore:
         Raises PermissionNotGiven, InvalidAuthManagement for an empty range, RoleNotFound.
         """
         if permission is None:
-            raise PermissionNotGiven("name a permission")
+            raise PermissionNotGiven("a permission is required")
         start, end = interval(permission.key, permission.range_end)
         if not start or (end is not None and end <= start):
             raise InvalidAuthManagement("a permission needs a key, and a range end above it")
         role = self._copy_of_role(name)
-        others = [kept for kept in role.keyPermission if _range_of(kept) != _range_of(permission)]
+        others = [existing for existing in role.keyPermission if _range_of(existing) != _range_of(permission)]
         role.ClearField("keyPermission")
-        role.keyPermission.extend(sorted([*others, permission], key=lambda kept: kept.key))
+        role.keyPermission.extend(sorted([*others, permission], key=lambda item: item.key))
         self._save_role(role)
 
     def revoke_permission(self, name: str, key: bytes, range_end: bytes) -> None:
         """Remove a role's permission for exactly this range. Raises RoleNotFound, PermissionNotGranted."""
         role = self._copy_of_role(name)
-        others = [kept for kept in role.keyPermission if _range_of(kept) != (key, range_end)]
+        others = [existing for existing in role.keyPermission if _range_of(existing) != (key, range_end)]
         if len(others) == len(role.keyPermission):
             raise PermissionNotGranted(f"the role {name} has no permission of this range")
         role.ClearField("keyPermission")
@@ -213,7 +213,7 @@ class AuthStore:
         name = role.name.decode()
         self.roles[name] = role
         self._backend.set_fact(_role_fact(name), role.SerializeToString())
-        self._changed()
+        self._bump_revision()
 
     # -- checks --------------------------------------------------------------------------------------------------
 
@@ -248,14 +248,14 @@ class AuthStore:
     def _is_root(self, user: str) -> bool:
         return self.has_role(user, ROOT)
 
-    def _check(self, who: Identity, wanted: Interval, way: int) -> None:
+    def _check(self, who: Identity, requested: Interval, access: int) -> None:
         if not self.enabled:
             return
         self.check_known(who)
         if who.revision < self.revision:
-            raise OldAuthRevision(f"recognised at auth revision {who.revision}, it is {self.revision} now")
-        if not self._is_root(who.user) and not self._ranges(who.user)[way].cover(wanted):
-            raise PermissionDenied(f"the user {who.user} may not do that with these keys")
+            raise OldAuthRevision(f"authenticated at auth revision {who.revision}, but it is now {self.revision}")
+        if not self._is_root(who.user) and not self._ranges(who.user)[access].cover(requested):
+            raise PermissionDenied(f"the user {who.user} does not have permission for these keys")
 
     def _ranges(self, user: str) -> tuple[Ranges, Ranges]:
         if user not in self._allowed:
@@ -264,14 +264,14 @@ class AuthStore:
             self._allowed[user] = _union(permissions, Permission.READ), _union(permissions, Permission.WRITE)
         return self._allowed[user]
 
-    def _changed(self) -> None:
+    def _bump_revision(self) -> None:
         self.revision += 1
         self._backend.set_fact(_FACT_REVISION, b"%d" % self.revision)
         self._allowed.clear()
 
 
-def _union(permissions: Iterable[Permission], way: int) -> Ranges:
-    return Ranges(interval(*_range_of(p)) for p in permissions if p.permType in (way, Permission.READWRITE))
+def _union(permissions: Iterable[Permission], access: int) -> Ranges:
+    return Ranges(interval(*_range_of(p)) for p in permissions if p.permType in (access, Permission.READWRITE))
 
 
 def _range_of(permission: Permission) -> tuple[bytes, bytes]:

@@ -1,9 +1,9 @@
 """Persistent storage for revisions and other state: an LMDB database, written in checkpoints.
 
-New records stay in memory at first. A checkpoint writes all of them, the changed facts and the applied index in one
-fully synchronised LMDB transaction, on the caller's storage thread. The write-ahead log keeps every entry until a
-finished checkpoint contains it, so replay from the stored applied index restores the exact state. Power loss cannot
-corrupt the database, which it could in LMDB's unsynchronised modes (see README).
+New records stay in memory at first. A checkpoint writes all of them, the changed facts (named metadata values) and the
+applied index in one fully synced LMDB transaction, on the caller's storage thread. The write-ahead log keeps every
+entry until a finished checkpoint contains it, so replay from the stored applied index restores the exact state. Power
+loss cannot corrupt the database, which it could in LMDB's unsynced modes (see README).
 """
 
 import errno
@@ -26,7 +26,7 @@ from raftstore.mvcc.revision import Rev, from_key, to_key
 _NO_FACT = b""
 _PIECE_RECORDS = 64
 _READ_ONLY = os.strerror(errno.EROFS)
-_ROOM_BYTES = 16 << 20  # a disk with less free space counts as full
+_MIN_FREE_BYTES = 16 << 20  # a disk with less free space counts as full
 
 
 @dataclass(frozen=True)
@@ -141,10 +141,10 @@ class Backend:
         Then ``write`` them and call ``finish_checkpoint`` before the next checkpoint.
         """
         check(not self._writing, "one checkpoint at a time")
-        taken = Checkpoint(self._new, self._dead, self._facts)
+        checkpoint = Checkpoint(self._new, self._dead, self._facts)
         self._writing, self._new, self._dead, self._facts = self._new, {}, [], {}
         self.pending_bytes = 0
-        return taken
+        return checkpoint
 
     def write(self, checkpoint: Checkpoint) -> None:
         """Store a checkpoint, durable on return. Blocks, so call it on the storage thread.
@@ -175,7 +175,7 @@ class Backend:
     def _is_disk_full(self) -> bool:
         """Whether the disk is full. LMDB reports a write cut short by a full disk only as an input/output error."""
         disk = os.statvfs(self._env.path())
-        return disk.f_bavail * disk.f_frsize < _ROOM_BYTES
+        return disk.f_bavail * disk.f_frsize < _MIN_FREE_BYTES
 
     def finish_checkpoint(self) -> None:
         """Read the written records from the database from now on, and drop them from memory."""

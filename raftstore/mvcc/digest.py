@@ -10,7 +10,7 @@ from zlib import crc32
 from raftstore.mvcc.revision import Rev
 
 _MASK = (1 << 64) - 1
-_SPREAD = 0x9E3779B97F4A7C15  # the golden ratio, which gives neighbouring revisions very different factors
+_SPREAD = 0x9E3779B97F4A7C15  # the golden ratio, which gives adjacent revisions very different factors
 
 
 # A record's term is its CRC-32 times a factor derived from its revision, so that swapped records change the sum.

@@ -1,4 +1,4 @@
-"""Answer a RangeRequest from a store: revision filters, sorting, limit and count, in the same order as etcd.
+"""Serve a RangeRequest from a store: revision filters, sorting, limit and count, in the same order as etcd.
 
 A short range is read in one step. A long range is read in slices, between which other requests are served. The response
 still shows a single revision, since the store keeps the versions that existed when the read began.
@@ -34,10 +34,10 @@ def read_range(store: Store, request: RangeRequest) -> RangeResponse:
         return RangeResponse(count=len(revs))
     limit = request.limit if request.limit > 0 else len(revs)
     if in_key_order(request):
-        response = RangeResponse.FromString(b"".join(map(_encoded, map(store.backend.record, revs[:limit]))))
+        response = RangeResponse.FromString(b"".join(map(_encode_kv, map(store.backend.record, revs[:limit]))))
         response.more = len(revs) > limit
     else:
-        kvs = _sorted(request, filter(_revision_filter(request), map(store.load, revs)))
+        kvs = _sort(request, filter(_revision_filter(request), map(store.load, revs)))
         response = RangeResponse(kvs=kvs[:limit], more=len(kvs) > limit)
     response.count = len(revs)
     if request.keys_only:
@@ -77,24 +77,24 @@ def _collect(store: Store, request: RangeRequest, at: int) -> Generator[None, No
         if at < store.compact_revision:
             return None
         revs, start = store.index.slice(start, _end_of(request), at, SLICE_KEYS)
-        wanted = revs if limit is None or not ordered else revs[: max(limit - count, 0)]
+        selected = revs if limit is None or not ordered else revs[: max(limit - count, 0)]
         count += len(revs)
         if request.count_only:
             pass
         elif not ordered:
-            kvs += filter(keep, map(store.load, wanted))
+            kvs += filter(keep, map(store.load, selected))
         elif request.keys_only:
-            pieces.append(RangeResponse(kvs=map(_without_value, map(store.load, wanted))).SerializeToString())
+            pieces.append(RangeResponse(kvs=map(_without_value, map(store.load, selected))).SerializeToString())
         else:
-            pieces.append(b"".join(map(_encoded, map(store.backend.record, wanted))))
+            pieces.append(b"".join(map(_encode_kv, map(store.backend.record, selected))))
         yield
     more = ordered and limit is not None and count > limit
     if kvs:
-        kvs = _sorted(request, kvs)
+        kvs = _sort(request, kvs)
         more = limit is not None and len(kvs) > limit
-        shown = kvs[:limit]
-        for at_kv in range(0, len(shown), SLICE_KEYS):
-            part = shown[at_kv : at_kv + SLICE_KEYS]
+        limited = kvs[:limit]
+        for offset in range(0, len(limited), SLICE_KEYS):
+            part = limited[offset : offset + SLICE_KEYS]
             part = list(map(_without_value, part)) if request.keys_only else part
             pieces.append(RangeResponse(kvs=part).SerializeToString())
             yield
@@ -111,7 +111,7 @@ def _end_of(request: RangeRequest) -> bytes | None:
     return None if request.range_end == b"\0" else request.range_end
 
 
-def _encoded(record: bytes) -> bytes:
+def _encode_kv(record: bytes) -> bytes:
     """A stored pair encoded as field 2, ``kvs``, of a RangeResponse, without decoding the pair."""
     return _head(len(record)) + record
 
@@ -153,6 +153,6 @@ def _revision_filter(request: RangeRequest) -> Callable[[KeyValue], bool]:
     return keep
 
 
-def _sorted(request: RangeRequest, kvs: Iterable[KeyValue]) -> list[KeyValue]:
+def _sort(request: RangeRequest, kvs: Iterable[KeyValue]) -> list[KeyValue]:
     key = _SORT_KEYS[request.sort_target]
     return sorted(kvs, key=key, reverse=request.sort_order == RangeRequest.DESCEND)

@@ -23,22 +23,22 @@ class SortedKeys:
             self._chunks.append([key])
             self._lows.append(key)
             return
-        at = self._chunk_of(key)
-        chunk = self._chunks[at]
+        index = self._chunk_of(key)
+        chunk = self._chunks[index]
         insort(chunk, key)
-        self._lows[at] = chunk[0]
+        self._lows[index] = chunk[0]
         if len(chunk) > _CHUNK_KEYS_MAX:
-            self._split(at)
+            self._split(index)
 
     def remove(self, key: bytes) -> None:
         """Remove a key that is in the set."""
-        at = self._chunk_of(key)
-        chunk = self._chunks[at]
+        index = self._chunk_of(key)
+        chunk = self._chunks[index]
         del chunk[bisect_left(chunk, key)]
         if chunk:
-            self._lows[at] = chunk[0]
+            self._lows[index] = chunk[0]
         else:
-            del self._chunks[at], self._lows[at]
+            del self._chunks[index], self._lows[index]
 
     def range(self, start: bytes, end: bytes | None) -> Iterator[bytes]:
         """Keys in ``[start, end)``; None means no end. The set must not change during the iteration."""
@@ -60,8 +60,8 @@ class SortedKeys:
     def _chunk_of(self, key: bytes) -> int:
         return max(bisect_right(self._lows, key) - 1, 0)
 
-    def _split(self, at: int) -> None:
-        chunk = self._chunks[at]
+    def _split(self, index: int) -> None:
+        chunk = self._chunks[index]
         half = len(chunk) // 2
-        self._chunks[at : at + 1] = [chunk[:half], chunk[half:]]
-        self._lows.insert(at + 1, chunk[half])
+        self._chunks[index : index + 1] = [chunk[:half], chunk[half:]]
+        self._lows.insert(index + 1, chunk[half])

@@ -20,7 +20,7 @@ COMPACTION_STEP = 1000
 """Limit of keys examined and of records removed in one step of a compaction, which takes some milliseconds."""
 
 _QUIET_KEYS = 8192
-_QUIET_REVISIONS = 8192
+_INDEX_SCAN_REVISIONS_MAX = 8192
 """Up to these limits the history of a range is read through the index, which skips the records of all other keys."""
 
 _FACT_REVISION = b"mvcc/revision"
@@ -109,7 +109,7 @@ class Store:
 
     def _pairs(self, start_revision: int, start: bytes, end: bytes | None) -> Iterator[tuple[Rev, KeyValue]]:
         if self.index.at_most(start, end) <= _QUIET_KEYS:
-            revs = self.index.since(start, end, start_revision, _QUIET_REVISIONS)
+            revs = self.index.since(start, end, start_revision, _INDEX_SCAN_REVISIONS_MAX)
             if revs is not None:
                 return ((rev, self.load(rev)) for rev in revs)
         return ((rev, KeyValue.FromString(record)) for rev, record in self.backend.history(pack(start_revision)))

@@ -54,7 +54,7 @@ def _choose(store: Store, txn: TxnRequest) -> Branch:
     """Evaluate all compares, those of nested transactions included, against the state before the transaction."""
     succeeded = all(holds(store, compare) for compare in txn.compare)
     ops = txn.success if succeeded else txn.failure
-    nested = {at: _choose(store, op.request_txn) for at, op in enumerate(ops) if op.HasField("request_txn")}
+    nested = {index: _choose(store, op.request_txn) for index, op in enumerate(ops) if op.HasField("request_txn")}
     return Branch(succeeded, ops, nested)
 
 
@@ -88,8 +88,8 @@ def holds(store: Store, compare: Compare) -> bool:
     operate = _OPERATORS.get(compare.result)
     if field is None or operate is None:
         return True
-    wanted = getattr(compare, field)
-    return all(operate(getattr(kv, field), wanted) for kv in kvs or [_MISSING])
+    expected = getattr(compare, field)
+    return all(operate(getattr(kv, field), expected) for kv in kvs or [_MISSING])
 
 
 # -- checking ----------------------------------------------------------------------------------------------------
@@ -109,9 +109,9 @@ def _check(store: Store, leases: Leases, branch: Branch) -> None:
 
 def _operations(branch: Branch) -> Iterator[RequestOp]:
     """All operations in order, with nested transactions flattened."""
-    for at, op in enumerate(branch.ops):
-        if at in branch.nested:
-            yield from _operations(branch.nested[at])
+    for index, op in enumerate(branch.ops):
+        if index in branch.nested:
+            yield from _operations(branch.nested[index])
         else:
             yield op
 
@@ -145,12 +145,12 @@ def _check_lease(leases: Leases, put: PutRequest) -> None:
 
 def _run(store: Store, leases: Leases, write: Write, branch: Branch) -> TxnResponse:
     response = TxnResponse(succeeded=branch.succeeded)
-    for at, op in enumerate(branch.ops):
-        if at in branch.nested:
-            done = ResponseOp(response_txn=_run(store, leases, write, branch.nested[at]))
+    for index, op in enumerate(branch.ops):
+        if index in branch.nested:
+            result = ResponseOp(response_txn=_run(store, leases, write, branch.nested[index]))
         else:
-            done = _run_op(store, leases, write, op)
-        response.responses.append(done)
+            result = _run_op(store, leases, write, op)
+        response.responses.append(result)
     response.header.SetInParent()  # a nested transaction has an empty header, as in etcd
     return response
 
@@ -171,9 +171,9 @@ def execute_put(store: Store, leases: Leases, write: Write, put: PutRequest) -> 
     """Apply a put that has passed ``check_put``. The caller fills in the response's header."""
     key, value, lease = put.key, put.value, put.lease
     if put.ignore_value or put.ignore_lease:
-        kept = store.get(key) or _MISSING
-        value = kept.value if put.ignore_value else value
-        lease = kept.lease if put.ignore_lease else lease
+        current = store.get(key) or _MISSING
+        value = current.value if put.ignore_value else value
+        lease = current.lease if put.ignore_lease else lease
     prev = write.put(key, value, lease)
     if lease or (prev is not None and prev.lease):
         leases.attach(key, lease)

@@ -1,7 +1,7 @@
 """The consensus core: pure, synchronous and deterministic. It uses no clock, disk, network or random numbers.
 
 The caller (the "shell") owns one ``Node``. It calls ``tick``, passes received messages to ``step``, makes requests
-(``propose``, ``propose_conf_change``, ``read_index``, ``transfer_leadership``), and carries out what ``ready`` returns
+(``propose``, ``propose_conf_change``, ``read_index``, ``transfer_leadership``), and processes what ``ready`` returns
 in the order given in ``node.py``. Each file imports only from those to its left::
 
     types, errors ← quorum ← confchange ← message, progress, log, read ← core ← follower, candidate, leader ← node
@@ -14,7 +14,7 @@ Restarting
     ``Node(config, RaftLog.recover(applied, entries, hard_state.commit), hard_state, conf_state)``. ``applied`` is the
     index and term of the last entry in the state machine, and ``conf_state`` is the membership stored with it (None if
     nothing is applied). After a crash between installing a snapshot and saving the log, the first ``Ready.log_start``
-    says that the entries on disk are void.
+    invalidates the entries on disk.
 What must be stored
     ``HardState``; entries with index, term, kind and data; the state machine with its index, term and ``ConfState``,
     written atomically.
@@ -38,6 +38,6 @@ Membership changes
     much of the log a member has.
 Errors
     ``NoLeader``, ``ProposalDropped`` (a TooManyRequests), ``ConfChangeRefused`` and ``BadLeaderTransferee`` (both
-    FailedPrecondition) are answers to the caller. ``InvariantBroken`` means a bug, or a disk that lost data it had
+    FailedPrecondition) are for the caller to handle. ``InvariantBroken`` means a bug, or a disk that lost data it had
     confirmed: stop the process.
 """

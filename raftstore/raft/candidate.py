@@ -28,7 +28,7 @@ class Candidate(Acting):
     def vote_for_itself(self) -> None:
         """Count this member's vote for itself.
 
-        In a real election this waits until the vote is durable, even for a lone voter.
+        In a real election this waits until the vote is durable, even for a single voter.
         """
         self.votes[self.core.id] = True
         self._count()
@@ -52,7 +52,7 @@ class Candidate(Acting):
         self.core.become_leader()
 
     def on_vote(self, m: MsgVoteResp) -> None:
-        """Count a voter's first answer. Answers to an earlier pre-vote are ignored."""
+        """Count a voter's first response. Responses to an earlier pre-vote are ignored."""
         self.note_commit(m)
         pre = self.role is Role.PRE_CANDIDATE
         if m.pre is pre and not (pre and m.granted and m.term != self.core.term + 1):
@@ -60,7 +60,7 @@ class Candidate(Acting):
             self._count()
 
     def note_commit(self, m: MsgVoteResp) -> None:
-        """Commit up to the voter's commit index if this log has the same entry there: see ``Core.answer_vote``."""
+        """Commit up to the voter's commit index if this log has the same entry there: see ``Core.respond_to_vote``."""
         if self.core.log.term(m.commit) == m.commit_term:
             self.core.log.commit_to(m.commit)
 
@@ -80,7 +80,7 @@ class Candidate(Acting):
 class PreCandidate(Candidate):
     """Asks for votes without changing its term.
 
-    It begins a new term only if it would win, so that a member that was cut off does not disrupt the others.
+    It begins a new term only if it would win, so that a partitioned member does not disrupt the others.
     """
 
     role = Role.PRE_CANDIDATE
@@ -88,5 +88,5 @@ class PreCandidate(Candidate):
     def _win(self) -> None:
         if self.core.is_promotable():
             self.core.stand(transfer=False)
-        else:  # an answer made it commit a membership change
+        else:  # a response made it commit a membership change
             self.core.become_follower(self.core.term, 0)

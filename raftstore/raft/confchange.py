@@ -77,15 +77,15 @@ class ConfChange:
                 raise ValueError("too short")
             return cls(tuple(steps), Transition(transition), data[end:])
         except (ValueError, error) as err:
-            raise ConfChangeRefused(f"not a change of members: {err}") from err
+            raise ConfChangeRefused(f"not a membership change: {err}") from err
 
     def apply_to(self, conf: ConfState) -> ConfState:
         """The configuration after this change. Raises ConfChangeRefused if ``conf`` does not allow the change."""
         if not self.changes:
             return _leave(conf)
         if conf.joint:
-            raise ConfChangeRefused("a change of several members is under way")
-        changed = _changed(conf, self.changes)
+            raise ConfChangeRefused("a joint membership change is in progress")
+        changed = _apply_changes(conf, self.changes)
         if not conf.voters or not self._needs_joint(conf, changed):
             return changed
         return _enter(conf, changed, self.transition is not Transition.JOINT_EXPLICIT)
@@ -94,11 +94,11 @@ class ConfChange:
         return self.transition is not Transition.AUTO or len(conf.voters ^ changed.voters) > 1
 
 
-def _changed(conf: ConfState, changes: Sequence[Change]) -> ConfState:
+def _apply_changes(conf: ConfState, changes: Sequence[Change]) -> ConfState:
     voters, learners = set(conf.voters), set(conf.learners)
     for type, id in changes:
         if not id:
-            raise ConfChangeRefused("0 is no member's id")
+            raise ConfChangeRefused("0 is not a valid member id")
         voters.discard(id)
         learners.discard(id)
         if type is ChangeType.ADD_VOTER:
@@ -121,7 +121,7 @@ def _enter(conf: ConfState, changed: ConfState, auto_leave: bool) -> ConfState:
 
 def _leave(conf: ConfState) -> ConfState:
     if not conf.joint:
-        raise ConfChangeRefused("no change of several members is under way")
+        raise ConfChangeRefused("no joint membership change is in progress")
     return ConfState(conf.voters, conf.learners | conf.learners_next)
 
 

@@ -55,13 +55,13 @@ class Config:
     pre_vote: bool = True
     check_quorum: bool = True
     """A leader that hears from no quorum for ``election_ticks`` steps down. Members that have heard from a leader
-    within that time do not vote, so that a member that was cut off cannot disrupt the others (thesis §4.2.3, §6.2)."""
+    within that time do not vote, so that a partitioned member cannot disrupt the others (thesis §4.2.3, §6.2)."""
     read_option: ReadOption = ReadOption.SAFE
     lease_ticks: int = 0
-    """How long a quorum's answer counts as a lease with ReadOption.LEASE; 0 means half of ``election_ticks``."""
+    """How long a quorum's response counts as a lease with ReadOption.LEASE; 0 means half of ``election_ticks``."""
     lazy_commit: bool = False
     """Whether a leader sends a new commit index only with the next entries, unless a follower waits for it or the
-    caller calls ``tell_commit``. Otherwise the leader sends every new commit index to all followers at once."""
+    caller calls ``announce_commit``. Otherwise the leader sends every new commit index to all followers at once."""
     message_bytes_max: int = 1 << 20
     """Limit for the entries of one message. A single bigger entry is still sent."""
     inflight_messages_max: int = 256
@@ -75,7 +75,7 @@ class Config:
 
 
 class Acting(ABC):
-    """Behaviour of a member in one role. Before ``step`` is called, the member has adopted the message's term."""
+    """A member's behavior in one role. Before ``step`` is called, the member has adopted the message's term."""
 
     role: ClassVar[Role]
     handlers: ClassVar[dict[type, Callable[[Any, Any], None]]]
@@ -113,7 +113,7 @@ class Acting(ABC):
 
 
 class Core(ABC):
-    """State and behaviour common to all roles."""
+    """State and behavior common to all roles."""
 
     acting: Acting
     """The current role."""
@@ -163,7 +163,7 @@ class Core(ABC):
     def is_promotable(self) -> bool:
         """Whether this member may be a candidate: it has a vote and has applied all membership changes it knows of."""
 
-    # -- common behaviour ----------------------------------------------------------------------------------------
+    # -- common behavior -----------------------------------------------------------------------------------------
 
     def use_conf_state(self, conf_state: ConfState) -> None:
         """Set the current membership."""
@@ -191,7 +191,7 @@ class Core(ABC):
     def answer_vote(self, message: MsgVote, granted: bool, term: Term) -> None:
         """Grant or refuse a vote, and send the commit index.
 
-        Without the commit index two members could block each other for ever: a removed member that knows of its removal
+        Without the commit index two members could block each other forever: a removed member that knows of its removal
         and has the longer log, and a member that needs the removed one's vote because it does not know that the removal
         is committed.
         """

@@ -16,4 +16,4 @@ class ProposalDropped(TooManyRequests):
 
 
 class ConfChangeRefused(FailedPrecondition):
-    """The membership change is impossible, either now (another is in progress) or at all; the message says which."""
+    """The membership change is impossible, either now (another is in progress) or at all; the message states which."""

@@ -23,7 +23,7 @@ from raftstore.raft.types import Index, MemberId, ReadState
 
 
 class Follower(Acting):
-    """The passive role: answer the leader, forward requests to it, and watch the election timeout."""
+    """The passive role: respond to the leader, forward requests to it, and watch the election timeout."""
 
     role = Role.FOLLOWER
 
@@ -31,11 +31,11 @@ class Follower(Acting):
         core = self.core
         core.elapsed_ticks += 1
         core.silence_ticks += 1
-        if core.elapsed_ticks >= core.timeout_ticks or self._is_heir():
+        if core.elapsed_ticks >= core.timeout_ticks or self._is_turn_to_campaign():
             core.elapsed_ticks = 0
             core.campaign()
 
-    def _is_heir(self) -> bool:
+    def _is_turn_to_campaign(self) -> bool:
         """Whether it is this member's turn to start an election after the connection to the leader broke.
 
         Members take turns in order of their ids, so that votes do not split. The election begins with a pre-vote, which
@@ -63,7 +63,7 @@ class Follower(Acting):
 
     # -- the leader's messages -----------------------------------------------------------------------------------
 
-    def _heard_of(self, leader: MemberId) -> None:
+    def _on_leader_contact(self, leader: MemberId) -> None:
         core = self.core
         check(core.leader in (0, leader), "a term has one leader", term=core.term, leaders=(core.leader, leader))
         core.leader = leader
@@ -71,7 +71,7 @@ class Follower(Acting):
 
     def on_append(self, m: MsgApp) -> None:
         """Handle AppendEntries (Raft Figure 2)."""
-        self._heard_of(m.sender)
+        self._on_leader_contact(m.sender)
         core, log = self.core, self.core.log
         if m.prev_index < log.committed:
             # A delayed message. Committed entries match every leader's log, so the commit index can be acknowledged.
@@ -91,16 +91,16 @@ class Follower(Acting):
             self.core.send(MsgAppResp(m.sender, self.core.id, self.core.term, index))
 
     def on_heartbeat(self, m: MsgHeartbeat) -> None:
-        """Reset the election timeout, and commit what the leader says is committed."""
-        self._heard_of(m.sender)
+        """Reset the election timeout, and commit up to the leader's commit index."""
+        self._on_leader_contact(m.sender)
         core = self.core
-        check(m.commit <= core.log.last_index, "what was acknowledged is here: the disk lost entries", commit=m.commit)
+        check(m.commit <= core.log.last_index, "acknowledged entries exist: the disk lost entries", commit=m.commit)
         core.log.commit_to(m.commit)
         core.send(MsgHeartbeatResp(m.sender, core.id, core.term, m.round))
 
     def on_snapshot(self, m: MsgSnap) -> None:
         """Handle InstallSnapshot (Raft §7): restart the log after the snapshot, unless it already reaches that far."""
-        self._heard_of(m.sender)
+        self._on_leader_contact(m.sender)
         core, log, snapshot = self.core, self.core.log, m.snapshot
         if snapshot.index > log.committed:
             if log.term(snapshot.index) == snapshot.term:
@@ -123,12 +123,12 @@ class Follower(Acting):
             self.core.send(MsgProp(self.core.leader, m.sender, 0, m.proposals))
 
     def on_read_index(self, m: MsgReadIndex) -> None:
-        """Forward a read request in the same way. The leader answers the member that asked."""
+        """Forward a read request in the same way. The leader responds to the original sender."""
         if self.core.leader not in (0, m.sender):
             self.core.send(MsgReadIndex(self.core.leader, m.sender, 0, m.context))
 
     def on_read_index_response(self, m: MsgReadIndexResp) -> None:
-        """The leader answered this member's read request."""
+        """Handle the leader's response to this member's read request."""
         self.core.read_states.append(ReadState(m.context, m.index))
 
     handlers: ClassVar = {

@@ -57,7 +57,7 @@ class Leader(Acting):
 
     def begin_term(self) -> None:
         """Append an empty entry in the new term. Committing it commits all earlier entries (Raft §5.4.2, §8)."""
-        self._let_all_hear(self._append([(b"", EntryKind.COMMAND)]))
+        self._notify_on_commit(self._append([(b"", EntryKind.COMMAND)]))
         self.before_ready()
 
     # -- time ----------------------------------------------------------------------------------------------------
@@ -75,7 +75,7 @@ class Leader(Acting):
             self._send_heartbeats()
 
     def _quorum_is_active(self) -> bool:
-        """Whether a quorum has answered since the last check (thesis §6.2)."""
+        """Whether a quorum has responded since the last check (thesis §6.2)."""
         active = [id for id, progress in self.progress.items() if progress.recent_active]
         for progress in self.progress.values():
             progress.recent_active = False
@@ -95,20 +95,20 @@ class Leader(Acting):
         """Append the proposals. Either all are accepted or none is."""
         core = self.core
         if self.transferee:
-            raise ProposalDropped("leadership is being handed over")
-        self._check_room(proposals)
+            raise ProposalDropped("leadership is being transferred")
+        self._check_uncommitted_limit(proposals)
         pending = self.pending_conf_index
-        for at, (data, kind) in enumerate(proposals, core.log.last_index + 1):
+        for entry_index, (data, kind) in enumerate(proposals, core.log.last_index + 1):
             if kind is EntryKind.CONF_CHANGE:
                 self._check_conf_change(ConfChange.decode(data), pending)
-                pending = at
+                pending = entry_index
         index = self._append(proposals)
         if pending != self.pending_conf_index or not core.config.lazy_commit:
-            self._let_all_hear(index)
+            self._notify_on_commit(index)
         self.pending_conf_index = pending
         return index
 
-    def _check_room(self, proposals: Sequence[Proposal]) -> None:
+    def _check_uncommitted_limit(self, proposals: Sequence[Proposal]) -> None:
         """Enforce the limit of uncommitted bytes. A batch of any size is accepted when nothing else is uncommitted."""
         bytes_max, uncommitted = self.core.config.uncommitted_bytes_max, self.core.log.uncommitted_bytes
         if bytes_max and uncommitted:
@@ -119,7 +119,7 @@ class Leader(Acting):
     def _check_conf_change(self, change: ConfChange, pending: Index) -> None:
         core = self.core
         if pending > core.log.applied:
-            raise ConfChangeRefused("another change of members is under way")
+            raise ConfChangeRefused("another membership change is in progress")
         if core.log.term(core.log.committed) != core.term:
             raise ConfChangeRefused("this leader has not committed an entry yet")
         change.apply_to(core.conf_state)
@@ -132,7 +132,7 @@ class Leader(Acting):
         return log.last_index
 
     def on_proposals(self, m: MsgProp) -> None:
-        """Append proposals forwarded by a follower. The follower is not told of a refusal; its callers time out."""
+        """Append proposals forwarded by a follower. It is not notified of a rejection; its callers time out."""
         try:
             index = self.propose(m.proposals)
         except (ProposalDropped, ConfChangeRefused):
@@ -270,14 +270,14 @@ class Leader(Acting):
         return bool(self.progress) and self._sent_commit < self.core.log.committed
 
     def tell_commit(self, index: Index) -> None:
-        """See ``Node.tell_commit``."""
+        """See ``Node.announce_commit``."""
         if self._sent_commit < index:
             self._sent_commit = index
-            self._let_all_hear(index)
+            self._notify_on_commit(index)
             self._notice_due = bool(self.progress)
 
-    def _let_all_hear(self, index: Index) -> None:
-        """Have all followers told at once when the entries up to ``index`` are committed."""
+    def _notify_on_commit(self, index: Index) -> None:
+        """Notify all followers immediately when the entries up to ``index`` are committed."""
         for progress in self.progress.values():
             progress.awaited = max(progress.awaited, index)
 
@@ -294,7 +294,7 @@ class Leader(Acting):
             if not arrived:
                 progress.pending_snapshot = 0
             progress.become_probe()
-            progress.paused = True  # until it acknowledges entries or answers a heartbeat
+            progress.paused = True  # until it acknowledges entries or responds to a heartbeat
 
     # -- reads ---------------------------------------------------------------------------------------------------
 
@@ -317,7 +317,7 @@ class Leader(Acting):
 
     @property
     def _holds_lease(self) -> bool:
-        """Whether a quorum answered heartbeats so recently that none of its members can have voted for another leader.
+        """Whether a quorum acknowledged heartbeats so recently that none of its members can have voted for another.
 
         False for the rest of the term once a transfer was offered: the offer allows votes despite the lease, and it may
         arrive late.
@@ -340,11 +340,11 @@ class Leader(Acting):
         if index is None:
             self._add_read(m.sender, m.context)
         else:
-            self._tell_reader(m.sender, index)
+            self._notify_reader(m.sender, index)
             self._serve_read(PendingRead(0, index, m.sender, m.context))
 
     def on_heartbeat_response(self, m: MsgHeartbeatResp) -> None:
-        """A follower answered a heartbeat: resend the entries that it lacks."""
+        """Handle a heartbeat response: resend the entries that the follower lacks."""
         progress = self.progress.get(m.sender)
         if progress is None:
             return
@@ -369,7 +369,7 @@ class Leader(Acting):
         else:
             core.send(MsgReadIndexResp(read.member, core.id, core.term, read.context, read.index))
 
-    def _tell_reader(self, id: MemberId, index: Index) -> None:
+    def _notify_reader(self, id: MemberId, index: Index) -> None:
         """Send the commit index to a follower that must apply entries up to ``index`` before its read.
 
         Reads that wait for a round of heartbeats do not need this: the heartbeats carry the commit index.
@@ -419,11 +419,11 @@ class Leader(Acting):
             self._maybe_leave_joint()
 
     def _resign(self) -> None:
-        """Send the last messages, and let the voter with the most of the log take over."""
+        """Send the last messages, and let the voter with the longest log take over."""
         core = self.core
         self.before_ready()
-        heir = max(sorted(core.quorum.voters), key=lambda id: self.progress[id].match)
-        core.send(MsgTimeoutNow(heir, core.id, core.term))
+        successor = max(sorted(core.quorum.voters), key=lambda id: self.progress[id].match)
+        core.send(MsgTimeoutNow(successor, core.id, core.term))
         core.become_follower(core.term, 0)
 
     def _track_members(self) -> None:
@@ -444,7 +444,7 @@ class Leader(Acting):
         core = self.core
         if core.conf_state.auto_leave and core.conf_state.joint and core.log.applied >= self.pending_conf_index:
             self.pending_conf_index = self._append([(ConfChange.leave().encode(), EntryKind.CONF_CHANGE)])
-            self._let_all_hear(self.pending_conf_index)
+            self._notify_on_commit(self.pending_conf_index)
 
     def on_rival(self, m: Message) -> None:
         """A message of another leader in the same term, which Raft rules out."""

@@ -63,9 +63,9 @@ class RaftLog:
         """
         index, term = applied
         first = entries[0].index if entries else index + 1
-        at = index - first
-        follows = first == index + 1 or (0 <= at < len(entries) and entries[at].term == term)
-        log = cls(applied, entries[at + 1 :] if follows else (), commit if follows else index)
+        offset = index - first
+        follows = first == index + 1 or (0 <= offset < len(entries) and entries[offset].term == term)
+        log = cls(applied, entries[offset + 1 :] if follows else (), commit if follows else index)
         log.begins_anew = not follows
         return log
 
@@ -93,10 +93,10 @@ class RaftLog:
 
     def term(self, index: Index) -> Term | None:
         """Term of the entry at ``index``, or None if the entry is compacted or beyond the end of the log."""
-        at = index - self._before[0]
-        if at == 0:
+        offset = index - self._before[0]
+        if offset == 0:
             return self._before[1]
-        return self._entries[at - 1].term if 0 < at <= len(self._entries) else None
+        return self._entries[offset - 1].term if 0 < offset <= len(self._entries) else None
 
     def slice(self, lo: Index, hi: Index, bytes_max: int = 0) -> list[Entry]:
         """Entries ``[lo, hi)``, all of which must exist.
@@ -144,9 +144,9 @@ class RaftLog:
         count = min(index, self.last_index) - self._before[0]
         if count < 0:
             return 0, 0
-        at = bisect_right(self._entries, term, 0, count, key=_term)
-        if at:
-            return self._before[0] + at, self._entries[at - 1].term
+        offset = bisect_right(self._entries, term, 0, count, key=_term)
+        if offset:
+            return self._before[0] + offset, self._entries[offset - 1].term
         return self._before if self._before[1] <= term else (0, 0)
 
     # -- growing -------------------------------------------------------------------------------------------------
@@ -176,9 +176,9 @@ class RaftLog:
         return True
 
     def _without_known(self, entries: Sequence[Entry]) -> Sequence[Entry]:
-        for at, entry in enumerate(entries):
+        for offset, entry in enumerate(entries):
             if self.term(entry.index) != entry.term:
-                return entries[at:]
+                return entries[offset:]
         return ()
 
     def _truncate_to(self, index: Index) -> None:
@@ -196,7 +196,7 @@ class RaftLog:
 
         The caller makes the snapshot durable first.
         """
-        check(compacted[0] > self.committed, "a snapshot leads forward", index=compacted[0], committed=self.committed)
+        check(compacted[0] > self.committed, "a snapshot is newer", index=compacted[0], committed=self.committed)
         self._before = compacted
         self._entries = []
         self._ends = [0]
@@ -227,7 +227,7 @@ class RaftLog:
         """Drop the entries up to ``index``, which must be applied. Does nothing if they are dropped already."""
         if index < self.first_index:
             return
-        check(index <= self.applied, "only applied entries are forgotten", index=index, applied=self.applied)
+        check(index <= self.applied, "only applied entries are compacted", index=index, applied=self.applied)
         term = self.term(index)
         check(term is not None, "a compacted entry was here", index=index)
         count = index - self._before[0]

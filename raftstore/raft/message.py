@@ -33,7 +33,7 @@ class MsgVote(Message):
 
 @dataclass(slots=True)
 class MsgVoteResp(Message):
-    """The answer to MsgVote. A granted pre-vote carries the term of the request."""
+    """The response to MsgVote. A granted pre-vote carries the term of the request."""
 
     granted: bool
     pre: bool = False
@@ -52,13 +52,13 @@ class MsgApp(Message):
     """From ``prev_index + 1`` on, without a gap."""
     commit: Index
     silent: bool = False
-    """The message only announces the commit index. The receiver answers only if it lacks the entry at
+    """The message only announces the commit index. The receiver responds only if it lacks the entry at
     ``prev_index``."""
 
 
 @dataclass(slots=True)
 class MsgAppResp(Message):
-    """The answer to MsgApp.
+    """The response to MsgApp.
 
     The sender has all entries up to ``index`` on disk or, if ``rejected``, no matching entry at ``index``.
     """
@@ -78,13 +78,13 @@ class MsgHeartbeat(Message):
     commit: Index
     """The leader's commit index, capped at the last entry that the follower is known to have."""
     round: int
-    """Number of the heartbeat round in this term. The answer repeats it, which proves that the sender still led after
+    """Number of the heartbeat round in this term. The response repeats it, which proves that the sender still led after
     sending it."""
 
 
 @dataclass(slots=True)
 class MsgHeartbeatResp(Message):
-    """The answer to MsgHeartbeat."""
+    """The response to MsgHeartbeat."""
 
     round: int
 
@@ -121,7 +121,7 @@ class MsgReadIndex(Message):
 
 @dataclass(slots=True)
 class MsgReadIndexResp(Message):
-    """The answer to MsgReadIndex."""
+    """The response to MsgReadIndex."""
 
     context: int
     index: Index

@@ -1,11 +1,11 @@
 """One member's part of the Raft algorithm, as a state machine without I/O.
 
-The caller passes in ticks, proposals and the messages of other members, and carries out what ``ready`` returns, in this
+The caller passes in ticks, proposals and the messages of other members, and processes what ``ready`` returns, in this
 order::
 
     ready = node.ready()
     send(ready.messages)                          # need nothing durable
-    answer_reads(ready.read_states)               # each once its index is applied
+    serve_reads(ready.read_states)                # each once its index is applied
     install(ready.snapshot)                       # durable before the log restarts
     apply(ready.committed)                        # with apply_conf_change for membership changes
     save(ready.log_start, ready.hard_state, ready.entries)   # in one write, durable before the next line
@@ -18,7 +18,7 @@ disk. Thus a leader sends new entries to the followers while its own disk still 
 
 A membership change takes effect when its entry is applied, as in etcd-io/raft, and not when the entry is appended, as
 in Raft §6. This is safe: a leader proposes a change only after it has applied the previous one. Every message with the
-later entry therefore also says that the earlier one is committed, and both facts are saved to disk together. So a
+later entry therefore also states that the earlier one is committed, and both facts are saved to disk together. So a
 member that has the later entry knows that the earlier one is committed, and no member starts an election before it has
 applied all changes that it knows to be committed. Hence two candidates are never more than one change apart, and any
 two quorums that elect them share a voter.
@@ -163,7 +163,7 @@ class Node(Core):
     def read_index(self, context: int = 0) -> Index | None:
         """The index that must be applied before a linearizable read (Raft §8).
 
-        A lone voter or a leader with a lease returns it at once. Otherwise the result is None, and a ReadState with
+        A single voter or a leader with a lease returns it at once. Otherwise the result is None, and a ReadState with
         ``context`` follows later. It does not follow if a message is lost or leadership changes: then ask again with a
         *new* context. With a context of 0 no ReadState follows. The caller chooses the contexts and must never reuse
         one, not even after a restart. Raises NoLeader if there is a context but no known leader.
@@ -173,11 +173,11 @@ class Node(Core):
     def transfer_leadership(self, to: MemberId) -> None:
         """Transfer leadership to ``to``; abandoned after an election timeout. Raises NotLeader, BadLeaderTransferee."""
         if not isinstance(self.acting, Leader):
-            raise NotLeader("only the leader can hand over")
+            raise NotLeader("only the leader can transfer leadership")
         if to == self.id:
             return
         if to not in self.quorum.voters:
-            raise BadLeaderTransferee(f"{to:x} has no vote")
+            raise BadLeaderTransferee(f"{to:x} is not a voting member")
         self.acting.transfer_leadership(to)
 
     @property
@@ -186,7 +186,7 @@ class Node(Core):
         return isinstance(self.acting, Leader) and self.acting.owes_commit
 
     def tell_commit(self, index: Index) -> None:
-        """With ``lazy_commit``: tell followers that the entries up to ``index`` are committed, unless they know."""
+        """With ``lazy_commit``: notify followers that the entries up to ``index`` are committed, unless they know."""
         if isinstance(self.acting, Leader):
             self.acting.tell_commit(index)
 
@@ -207,7 +207,7 @@ class Node(Core):
 
         Call this for each CONF_CHANGE entry in ``Ready.committed``, in order, before ``advance``.
         """
-        check(entry.index > self._conf_index, "changes of members are applied once", index=entry.index)
+        check(entry.index > self._conf_index, "membership changes are applied once", index=entry.index)
         self._conf_index = entry.index
         self.use_conf_state(ConfChange.decode(entry.data).apply_to(self.conf_state))
         if isinstance(self.acting, Leader):
@@ -291,7 +291,7 @@ class Node(Core):
 
     def _note_applied(self, entries: list[Entry]) -> None:
         changes = [entry.index for entry in entries if entry.kind is EntryKind.CONF_CHANGE]
-        check(not changes or changes[-1] == self._conf_index, "changes of members are applied", indexes=changes)
+        check(not changes or changes[-1] == self._conf_index, "membership changes are applied", indexes=changes)
         self.log.applied_to(entries[-1].index)
 
     # -- terms ---------------------------------------------------------------------------------------------------
@@ -301,18 +301,18 @@ class Node(Core):
         if m.term > self.term:
             return self._meet_higher_term(m)
         if 0 < m.term < self.term:
-            self._answer_lower_term(m)
+            self._on_lower_term(m)
             return False
         return True
 
     def _meet_higher_term(self, m: Message) -> bool:
         if type(m) is MsgVote:
             if not m.transfer and self._is_under_lease():
-                return False  # a member that was cut off must not depose a working leader (thesis §4.2.3)
+                return False  # a partitioned member must not depose a working leader (thesis §4.2.3)
             if m.pre:
                 return True  # a pre-vote does not begin the term
         elif type(m) is MsgVoteResp and m.pre and m.granted:
-            return True  # nor does its answer
+            return True  # nor does its response
         leads = type(m) in (MsgApp, MsgHeartbeat, MsgSnap)
         self.become_follower(m.term, m.sender if leads else 0)
         return True
@@ -322,8 +322,8 @@ class Node(Core):
         recent = self.role is Role.LEADER or self.silence_ticks < self.patience_ticks
         return self.config.check_quorum and recent
 
-    def _answer_lower_term(self, m: Message) -> None:
-        """Answer a message of an older term where its sender would otherwise be stuck.
+    def _on_lower_term(self, m: Message) -> None:
+        """Respond to a message of an older term if its sender would otherwise be stuck.
 
         A delayed vote still tells a candidate what is committed, which holds in every term.
         """

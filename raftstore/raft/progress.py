@@ -93,17 +93,17 @@ class Progress:
         """Index of the next entry to send."""
         self.state = ProgressState.PROBE
         self.paused = False
-        """Send nothing more until the follower answers."""
+        """Send nothing more until the follower responds."""
         self.pending_snapshot: Index = 0
         self.recent_active = True
-        """The follower has answered since the last quorum check."""
+        """The follower has responded since the last quorum check."""
         self.inflights = inflights
         self.sent_commit: Index = 0
         """The highest commit index that the follower has been sent in a MsgApp."""
         self.awaited: Index = 0
-        """Tell the follower at once when the entries up to this index are committed."""
+        """Notify the follower immediately when the entries up to this index are committed."""
         self.acked_round = 0
-        """The latest heartbeat round that the follower answered."""
+        """The latest heartbeat round that the follower acknowledged."""
 
     @property
     def is_paused(self) -> bool:
@@ -117,9 +117,9 @@ class Progress:
 
     def become_probe(self) -> None:
         """Search for where the logs agree, starting right after the last entry known to match."""
-        at = max(self.match, self.pending_snapshot) if self.state is ProgressState.SNAPSHOT else self.match
+        last_match = max(self.match, self.pending_snapshot) if self.state is ProgressState.SNAPSHOT else self.match
         self._reset(ProgressState.PROBE)
-        self.next = at + 1
+        self.next = last_match + 1
 
     def become_replicate(self) -> None:
         """The logs agree up to ``match``: start pipelining."""
@@ -165,7 +165,7 @@ class Progress:
         if self.state is ProgressState.REPLICATE:
             return rejected > self.match  # otherwise stale: a later acknowledgement arrived first
         if self.next - 1 != rejected:
-            return False  # stale: it does not answer the latest probe
+            return False  # stale: it is not a response to the latest probe
         self.next = max(min(rejected, hint + 1), self.match + 1)
         self.paused = False
         return True

@@ -52,7 +52,7 @@ class JointQuorum:
     def committed_index(self, match: Mapping[int, int]) -> int:
         """The highest index that a majority of every group has.
 
-        It is 0 if there are no voters, since nobody can decide.
+        It is 0 if there are no voters.
         """
         if not self.incoming:
             return 0

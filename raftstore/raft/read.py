@@ -1,9 +1,9 @@
 """Linearizable reads without a log entry: the leader proves that it still leads after the read arrived (thesis §6.4).
 
-Every broadcast of heartbeats is a numbered round. A read joins the next round. Once a quorum has answered that round or
-a later one, the leader is known to have led after the read arrived, and it is safe to read at the commit index of that
-moment. Any number of reads share a round. The latest round that a quorum has answered is computed like the commit
-index.
+Every broadcast of heartbeats is a numbered round. A read joins the next round. Once a quorum has acknowledged that
+round or a later one, the leader is known to have led after the read arrived, and it is safe to read at the commit index
+of that moment. Any number of reads share a round. The latest round that a quorum has acknowledged is computed like the
+commit index.
 """
 
 from collections import deque
@@ -32,7 +32,7 @@ class ReadQueue:
         self.round = 0
         """The latest round sent."""
         self.confirmed_tick = -1
-        """The leader's tick at which the latest round answered by a quorum was sent; -1 if there is none."""
+        """The leader's tick at which the latest round acknowledged by a quorum was sent; -1 if there is none."""
         self._sent: deque[tuple[int, int]] = deque()
         self._early: list[tuple[MemberId, int]] = []
         self._pending: deque[PendingRead] = deque()
@@ -62,7 +62,7 @@ class ReadQueue:
         return self.round
 
     def confirm(self, round: int) -> list[PendingRead]:
-        """A quorum has answered ``round``. Remove and return the reads that may now be served."""
+        """A quorum has acknowledged ``round``. Remove and return the reads that may now be served."""
         while self._sent and self._sent[0][0] <= round:
             self.confirmed_tick = self._sent.popleft()[1]
         served = []

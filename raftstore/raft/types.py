@@ -34,7 +34,7 @@ class Entry:
 
 
 class HardState(NamedTuple):
-    """The state that must be durable before any message or answer that relies on it (Raft Figure 2, persistent
+    """The state that must be durable before any message or response that relies on it (Raft Figure 2, persistent
     state)."""
 
     term: Term = 0

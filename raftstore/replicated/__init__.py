@@ -8,8 +8,8 @@
     await raftos.wait_until_leader("127.0.0.1:8000")
     await raftos.Replicated(name="counter").set(42)
 
-The files import only from their left: ``errors, serializers, cryptors, state_machine ← config ← files ← peers ←
-replica ← registry ← objects``.
+Each module imports only from those to its left: ``errors, serializers, cryptors, state_machine ← config ← files ←
+peers ← replica ← registry ← objects``.
 """
 
 from raftstore.replicated import cryptors, serializers

@@ -20,7 +20,7 @@ class Callbacks:
         self._tasks: set[asyncio.Task[Any]] = set()
 
     def announce(self, leads: bool, known: bool) -> None:
-        """Report whether this node leads. ``known`` says whether any leader is known."""
+        """Report whether this node leads. ``known`` is whether any leader is known."""
         if leads == self._reported or (not known and not self._reported):
             return
         self._reported = leads
@@ -34,9 +34,9 @@ class Callbacks:
         if asyncio.iscoroutine(result):
             task = asyncio.get_running_loop().create_task(result)
             self._tasks.add(task)
-            task.add_done_callback(self._called)
+            task.add_done_callback(self._on_callback_done)
 
-    def _called(self, task: "asyncio.Task[Any]") -> None:
+    def _on_callback_done(self, task: "asyncio.Task[Any]") -> None:
         self._tasks.discard(task)
         if not task.cancelled() and (err := task.exception()) is not None:
             text = f"on_leader or on_follower of {self._address} failed"

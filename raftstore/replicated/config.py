@@ -19,7 +19,7 @@ class Configuration:
     heartbeat_interval: float
     """Seconds."""
     step_down_missed_heartbeats: int
-    """Heartbeats without answers from a majority after which a leader steps down. It is also the shortest election
+    """Heartbeats without responses from a majority after which a leader steps down. It is also the shortest election
     timeout."""
     election_interval_spread: float
     """The longest election timeout, as a multiple of the shortest. Each timeout is random between the two."""
@@ -33,7 +33,7 @@ class Configuration:
     forward_writes: bool
     """Whether followers forward writes to the leader instead of raising NotALeaderException. Not in raftos."""
     request_timeout: float
-    """Seconds after which a request that no majority answers fails. Not in raftos, which waits for ever."""
+    """Seconds after which a request that no majority confirms fails. Not in raftos, which waits forever."""
     loop: Any
     """Accepted but unused: a node runs in the event loop that runs ``register``."""
     step_down_interval: float
@@ -67,7 +67,7 @@ class Configuration:
         known = self.default_settings()
         unknown = sorted(settings.keys() - known.keys())
         if unknown:
-            raise Misconfigured(f"unknown setting {', '.join(unknown)}; there are {', '.join(sorted(known))}")
+            raise Misconfigured(f"unknown setting {', '.join(unknown)}; valid settings: {', '.join(sorted(known))}")
         for name in ("heartbeat_interval", "step_down_missed_heartbeats", "request_timeout"):
             if name in settings and not settings[name] > 0:
                 raise Misconfigured(f"{name} must be above 0, not {settings[name]!r}")

@@ -8,7 +8,7 @@
     ├── NotRegistered          no node runs in this process, or it has stopped
     └── Misconfigured          a setting or an address is invalid
 
-After its disk has failed, a node answers every request with ``raftstore.errors.StorageError``.
+After its disk has failed, a node fails every request with ``raftstore.errors.StorageError``.
 """
 
 
@@ -21,7 +21,7 @@ class NotALeaderException(ReplicationError):
 
 
 class OutcomeUnknown(ReplicationError):
-    """No majority answered in time. The write may still happen."""
+    """No majority responded in time. The write may still happen."""
 
 
 class NotRegistered(ReplicationError):

@@ -38,7 +38,7 @@ class Files:
     def __init__(self, directory: Path, owner: Identity, resources: ExitStack) -> None:
         """Open the directory or create it.
 
-        ``resources`` closes the files. Raises StorageError, which says what to do.
+        ``resources`` closes the files. Raises StorageError, which suggests a remedy.
         """
         self._directory = directory
         self._owner = owner
@@ -54,7 +54,7 @@ class Files:
         if self._wal.identity != owner:
             raise StorageError(
                 f"{directory} was written by a node of another cluster or address: the addresses of a cluster are "
-                f"fixed; name the same ones again, or begin a new cluster in an empty log_path"
+                f"fixed; use the same ones again, or start a new cluster in an empty log_path"
             )
 
     @property
@@ -68,7 +68,7 @@ class Files:
         ``begin_after`` restarts the log after that index and voids old entries.
         """
         if begin_after is not None:
-            self._begin_anew(state or HardState(), begin_after)
+            self._reset_log(state or HardState(), begin_after)
         if state is not None or entries:
             self._wal.append(state, entries)
 
@@ -104,14 +104,14 @@ class Files:
 
         Logs with a lower n are void. The creation of a log without a segment was interrupted.
         """
-        begun = [0]
+        generations = [0]
         for path in self._directory.glob("log-*"):
             if any(path.glob("*.wal")):
-                begun.append(int(path.name.removeprefix("log-")))
+                generations.append(int(path.name.removeprefix("log-")))
         for path in self._directory.glob("log-*"):
-            if path.name != f"log-{max(begun)}":
+            if path.name != f"log-{max(generations)}":
                 shutil.rmtree(path)
-        return max(begun)
+        return max(generations)
 
     def _open_log(self, first_index: Index, state: HardState = HardState()) -> Wal:  # noqa: B008 (it is immutable)
         path = self._directory / f"log-{self._generation}"
@@ -119,7 +119,7 @@ class Files:
         sync_directory(self._directory)
         return Wal(OSFS(), path, self._owner, first_index=first_index, hard_state=state)
 
-    def _begin_anew(self, state: HardState, begin_after: Index) -> None:
+    def _reset_log(self, state: HardState, begin_after: Index) -> None:
         """Replace the log by an empty one. A crash leaves either the old log, or the new one with ``state``."""
         self._wal.close()
         old = self._directory / f"log-{self._generation}"
@@ -135,4 +135,4 @@ def _lock(directory: Path, resources: ExitStack) -> None:
     try:
         fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except BlockingIOError as err:
-        raise StorageError(f"{directory} is in use: the same node runs already") from err
+        raise StorageError(f"{directory} is in use: the same node is already running") from err

@@ -26,7 +26,7 @@ class Replicated:
         self._default = self.DEFAULT_VALUE if isinstance(default, str) and default == _UNSET else default
 
     async def get(self) -> Any:
-        """Read the value. Raises OutcomeUnknown if no majority answers."""
+        """Read the value. Raises OutcomeUnknown if no majority responds."""
         try:
             return await (await acting_replica()).read(self.name)
         except KeyError:

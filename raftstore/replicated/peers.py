@@ -48,7 +48,7 @@ class Peers:
         self._identity = identity
         self._cryptor = cryptor
         self._receive = receive
-        self._lines = {id: _Line(self, id, address) for id, address in addresses.items()}
+        self._lines = {id: _OutgoingConnection(self, id, address) for id, address in addresses.items()}
         self._connections: set[asyncio.StreamWriter] = set()
         self.on_lost: Lost = lambda _: None
         self.on_sent: Sent = lambda _: None
@@ -91,7 +91,7 @@ class Peers:
         try:
             await self._listen(reader)
         except (asyncio.IncompleteReadError, asyncio.CancelledError):
-            # The node disconnected, or the event loop ends. asyncio's streams would report a cancellation as an error.
+            # The node disconnected, or the event loop stops. asyncio's streams would report a cancellation as an error.
             pass
         except (OSError, ValueError, DecodeError) as err:
             log.warning(
@@ -119,12 +119,12 @@ class Peers:
 
     def _check_greeting(self, request: pb.StepRequest) -> None:
         if request.sender.cluster_id != self._identity.cluster_id:
-            raise ValueError("it is of another cluster: all nodes must be given the same addresses")
+            raise ValueError("the peer belongs to another cluster: all nodes must be given the same addresses")
         if request.to != self._identity.member_id:
-            raise ValueError("it means another node: an address is written differently there")
+            raise ValueError("the peer expects another node: it spells an address differently")
 
 
-class _Line:
+class _OutgoingConnection:
     """The outgoing connection to one node."""
 
     def __init__(self, peers: Peers, to: MemberId, address: Address) -> None:
@@ -132,7 +132,7 @@ class _Line:
         self.to = to
         self._address = address
         self._waiting: deque[tuple[Message, bytes]] = deque()
-        self._any = asyncio.Event()
+        self._has_messages = asyncio.Event()
         self._connected = False
 
     def put(self, message: Message, data: bytes) -> bool:
@@ -140,7 +140,7 @@ class _Line:
         if not self._connected or len(self._waiting) >= WAITING_MAX:
             return False
         self._waiting.append((message, data))
-        self._any.set()
+        self._has_messages.set()
         return True
 
     async def run(self) -> None:
@@ -148,30 +148,30 @@ class _Line:
         pause = RECONNECT_S[0]
         while True:
             try:
-                await self._talk()
+                await self._run_connection()
             except* OSError as err:
                 log.debug("cannot connect to a node", extra={"peer": self._address, "cause": str(err.exceptions[0])})
             if self._connected:
                 pause = RECONNECT_S[0]
-            self._hang_up()
+            self._disconnect()
             if (task := asyncio.current_task()) is not None and task.cancelling():
                 raise asyncio.CancelledError  # Python 3.11's TaskGroup drops it if a child fails at the same time
             await asyncio.sleep(pause)
             pause = min(pause * 2, RECONNECT_S[1])
 
-    def _hang_up(self) -> None:
+    def _disconnect(self) -> None:
         self._connected = False
         lost, self._waiting = self._waiting, deque()
         for message, _ in lost:
             self._peers.on_lost(message)
 
-    async def _talk(self) -> None:
+    async def _run_connection(self) -> None:
         reader, writer = await asyncio.open_connection(*self._address)
         try:
             async with asyncio.TaskGroup() as tasks:
                 tasks.create_task(self._write(writer))
                 await reader.read(1)  # the node sends nothing here: this returns when it disconnects
-                raise ConnectionResetError("the node hung up")
+                raise ConnectionResetError("the node disconnected")
         finally:
             writer.close()
 
@@ -179,8 +179,8 @@ class _Line:
         writer.write(self._peers.seal(self._peers.greeting(self.to)))
         self._connected = True
         while True:
-            await self._any.wait()
-            self._any.clear()
+            await self._has_messages.wait()
+            self._has_messages.clear()
             while self._waiting:
                 message, data = self._waiting.popleft()
                 messages = [wire.encode(message)]

@@ -25,22 +25,22 @@ async def register(*address_list: str, cluster: Sequence[str] | set[str] | None 
         loop: unused, for compatibility with raftos. The nodes run in the current event loop.
     Raises:
         Misconfigured: an address is invalid.
-        StorageError: the files belong to another node, are in use, or are damaged; the message says what to do.
+        StorageError: the files belong to another node, are in use, or are damaged; the message has a remedy.
         OSError: cannot listen on the address.
     """
     if isinstance(cluster, str):
         raise Misconfigured(f"cluster is a list of addresses, such as [{cluster!r}]")
-    everybody = [*address_list, *(cluster or ())]
-    for address in everybody:
+    addresses = [*address_list, *(cluster or ())]
+    for address in addresses:
         parse_address(address)
-    if config.secret_key == SAMPLE_KEY and not all(_is_local(address) for address in everybody):
+    if config.secret_key == SAMPLE_KEY and not all(_is_local(address) for address in addresses):
         log.warning("anyone can write: secret_key has the public default value; configure your own")
     for address in address_list:
-        replica = Replica(address, everybody, config)
-        replica.on_change = _changed
+        replica = Replica(address, addresses, config)
+        replica.on_change = _notify_waiters
         await replica.start()
         _replicas.append(replica)
-    _changed()
+    _notify_waiters()
 
 
 def stop() -> "_Stopping":
@@ -52,7 +52,7 @@ def stop() -> "_Stopping":
     _replicas.clear()
     for replica in stopping:
         replica.stop()
-    _changed()
+    _notify_waiters()
     return _Stopping(stopping)
 
 
@@ -100,7 +100,7 @@ class _Stopping:
             yield from replica.stopped().__await__()
 
 
-def _changed() -> None:
+def _notify_waiters() -> None:
     waiters = list(_waiters)
     _waiters.clear()
     for waiter in waiters:

@@ -47,7 +47,7 @@ KEPT_ENTRIES = 1000
 
 
 @dataclass(frozen=True, slots=True)
-class _Full(Snapshot):
+class _SnapshotWithData(Snapshot):
     """A snapshot with its data, which the core passes through unchanged."""
 
     values: bytes
@@ -59,10 +59,10 @@ class Replica:
     def __init__(self, address: str, cluster: Sequence[str], settings: Configuration) -> None:
         """``cluster`` has the addresses of the other nodes, optionally with ``address``. Raises Misconfigured."""
         self.address = address
-        everybody = sorted({address, *cluster})
-        self._names: dict[MemberId, str] = {_member_id(name): name for name in everybody}
+        addresses = sorted({address, *cluster})
+        self._names: dict[MemberId, str] = {_member_id(name): name for name in addresses}
         self.id = _member_id(address)
-        self._identity = Identity(_digest("\n".join(everybody)), self.id)
+        self._identity = Identity(_digest("\n".join(addresses)), self.id)
         self._addresses = {id: parse_address(name) for id, name in self._names.items()}
         self._settings = settings
         self._ticks = max(1, settings.step_down_missed_heartbeats) * TICKS_PER_HEARTBEAT
@@ -98,7 +98,7 @@ class Replica:
         try:
             self._thread = resources.enter_context(ThreadPoolExecutor(1, f"replica {self.address}"))
             directory = Path(self._settings.log_path) / self.address.replace(":", "_").replace("/", "_")
-            # The files are closed by the thread that owns them, before it ends.
+            # The files are closed by the thread that owns them, before it exits.
             files = ExitStack()
             resources.callback(lambda: self._thread.submit(files.close).result())
             self._files = await self._in_thread(Files, directory, self._identity, files)
@@ -193,30 +193,30 @@ class Replica:
     # -- for the driver ------------------------------------------------------------------------------------------
 
     def feed(self) -> None:
-        """See Shell. Does nothing, since requests go to the core at once."""
+        """See DriverHost. Does nothing, since requests go to the core at once."""
 
     def send(self, messages: Sequence[Message]) -> None:
-        """See Shell."""
+        """See DriverHost."""
         for message in messages:
-            if isinstance(message, MsgSnap) and isinstance(message.snapshot, _Full):
+            if isinstance(message, MsgSnap) and isinstance(message.snapshot, _SnapshotWithData):
                 self._peers.send(message, message.snapshot.values)
             else:
                 self._peers.send(message)
 
     def answer_reads(self, states: Sequence[ReadState]) -> None:
-        """See Shell."""
+        """See DriverHost."""
         for state in states:
             future = self._asked.get(state.context)
             if future is not None and not future.done():
                 future.set_result(state.index)
 
     def save(self, ready: Ready) -> Awaitable[None]:
-        """See Shell."""
+        """See DriverHost."""
         return self._in_thread(self._files.append, ready.hard_state, ready.entries, ready.log_start)
 
     async def install(self, snapshot: Snapshot) -> None:
-        """See Shell."""
-        assert isinstance(snapshot, _Full)
+        """See DriverHost."""
+        assert isinstance(snapshot, _SnapshotWithData)
         async with self._checkpoint_lock:
             await self._in_thread(self._files.save, Checkpoint(snapshot.index, snapshot.term, snapshot.values))
             self.state_machine.load(snapshot.values)
@@ -224,7 +224,7 @@ class Replica:
         self._note_applied()
 
     def apply(self, entries: Sequence[Entry]) -> None:
-        """See Shell."""
+        """See DriverHost."""
         for entry in entries:
             self._applied = (entry.index, entry.term)
             self._bytes_since_checkpoint += len(entry.data)
@@ -236,7 +236,7 @@ class Replica:
             self._checkpoint_due.set()
 
     def note_leader(self) -> None:
-        """See Shell. Wakes the requests that wait for a leader."""
+        """See DriverHost. Wakes the requests that wait for a leader."""
         leader = self.leading if self._core.leader == self.id else self._core.leader
         if leader == self._seen_leader:
             return
@@ -253,7 +253,7 @@ class Replica:
     def _receive(self, message: Message, data: bytes) -> None:
         if isinstance(message, MsgSnap):
             received = message.snapshot
-            message.snapshot = _Full(received.index, received.term, received.conf_state, data)
+            message.snapshot = _SnapshotWithData(received.index, received.term, received.conf_state, data)
         try:
             self._core.step(message)
         except InvariantBroken as err:  # this runs in a connection's task, so report the error to the node
@@ -286,8 +286,7 @@ class Replica:
         """The leader's address, as far as this node knows."""
         return self._names.get(self._seen_leader) if self.running else None
 
-    # -- values and checkpoints
-    # ---------------------------------------------------------------------------------------------
+    # -- values and checkpoints ----------------------------------------------------------------------------------
 
     def _note_applied(self) -> None:
         waiting = []
@@ -305,7 +304,7 @@ class Replica:
         index, term = self._applied
         if index == 0:
             return None
-        return _Full(index, term, self._conf_state(), self.state_machine.save())
+        return _SnapshotWithData(index, term, self._conf_state(), self.state_machine.save())
 
     async def _checkpoint_repeatedly(self) -> None:
         while True:
@@ -357,7 +356,7 @@ class Replica:
             async with asyncio.timeout(self._timeout_s):
                 await self._linearize()
         except TimeoutError as err:
-            raise OutcomeUnknown(f"no majority could be asked within {self._timeout_s:g} s") from err
+            raise OutcomeUnknown(f"no majority confirmed the read within {self._timeout_s:g} s") from err
         return self.state_machine.get(name)
 
     async def _linearize(self) -> None:

@@ -1,4 +1,4 @@
-"""Serialisation of values for the network and the disk. All nodes of a cluster must always use the same serializer."""
+"""Serialization of values for the network and the disk. All nodes of a cluster must always use the same serializer."""
 
 import json
 from typing import Any, Protocol

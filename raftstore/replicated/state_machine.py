@@ -25,7 +25,7 @@ class Command(NamedTuple):
 def encode(id: int, command: Command, serializer: Serializer) -> bytes:
     """Encode a command for the log.
 
-    Its proposer recognises it by ``id``. Raises TypeError or ValueError like ``pack``.
+    Its proposer recognizes it by ``id``. Raises TypeError or ValueError like ``pack``.
     """
     return id.to_bytes(_ID_BYTES, "big") + serializer.pack(list(command))
 
@@ -58,11 +58,11 @@ class StateMachine:
         return self._serializer.unpack(self._serializer.pack(self._values[name]))
 
     def save(self) -> bytes:
-        """Serialise all values."""
+        """Serialize all values."""
         return self._serializer.pack(self._values)
 
     def load(self, data: bytes) -> None:
-        """Replace all values by those that ``save`` serialised."""
+        """Replace all values by those that ``save`` serialized."""
         self._values = self._serializer.unpack(data)
 
 

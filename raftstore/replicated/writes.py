@@ -36,15 +36,15 @@ class Writes:
         self._waiting.pop(id, None)
 
     def note_applied(self, entry: Entry, outcome: Any) -> None:
-        """Answer the write that belongs to an applied entry, and fail a write that the entry has replaced."""
+        """Complete the write that belongs to an applied entry, and fail a write that the entry has replaced."""
         write = self._waiting.pop(state_machine.id_of(entry.data), None) if entry.data else None
         if write is not None:
             self._proposed.pop(write.index, None)
             _complete(write.future, outcome)
         # Another entry has the index at which this node proposed a write, so that write will never be applied.
-        disproved = self._waiting.pop(self._proposed.pop(entry.index, 0), None)
-        if disproved is not None:
-            _complete(disproved.future, NotALeaderException("this node ceased to lead before it could write"))
+        replaced = self._waiting.pop(self._proposed.pop(entry.index, 0), None)
+        if replaced is not None:
+            _complete(replaced.future, NotALeaderException("this node lost leadership before it could write"))
 
     def fail(self, err: BaseException) -> None:
         """Fail all pending writes, since the node has stopped."""

@@ -17,7 +17,7 @@ from raftstore.server.identity import identify
 
 
 class Auth(rpc.AuthServicer):
-    """Changes go through the log. Queries are answered by this member, linearizably."""
+    """Changes go through the log. Queries are served by this member, linearizably."""
 
     def __init__(self, member: Member) -> None:
         self._member = member
@@ -78,7 +78,7 @@ class Auth(rpc.AuthServicer):
         """Add a user."""
         entry = pb.AuthUserAddRequest(name=request.name, options=request.options)
         if not request.options.no_password:
-            entry.hashedPassword = await _hashed(request.password)
+            entry.hashedPassword = await _hash_password(request.password)
         return await self._propose(Kind.USER_ADD, entry, context)
 
     @unary
@@ -86,7 +86,9 @@ class Auth(rpc.AuthServicer):
         self, request: pb.AuthUserChangePasswordRequest, context: Context
     ) -> pb.AuthUserChangePasswordResponse:
         """Set a user's password. This invalidates the user's tokens."""
-        entry = pb.AuthUserChangePasswordRequest(name=request.name, hashedPassword=await _hashed(request.password))
+        entry = pb.AuthUserChangePasswordRequest(
+            name=request.name, hashedPassword=await _hash_password(request.password)
+        )
         return await self._propose(Kind.USER_CHANGE_PASSWORD, entry, context)
 
     @unary
@@ -169,5 +171,5 @@ class Auth(rpc.AuthServicer):
         self._auth.check_admin(identify(self._member, context))
 
 
-async def _hashed(password: str) -> str:
+async def _hash_password(password: str) -> str:
     return (await asyncio.to_thread(hash_password, password)).decode()

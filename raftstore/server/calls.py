@@ -18,7 +18,7 @@ _HAS_LEADER = ("hasleader", "true")
 
 
 def asks_for_leader(context: grpc.aio.ServicerContext) -> bool:
-    """Whether the caller wants the call to fail, rather than wait, if there is no leader."""
+    """Whether the caller requests that the call fail, rather than wait, if there is no leader."""
     return any((key, value) == _HAS_LEADER for key, value in context.invocation_metadata() or ())
 
 
@@ -31,15 +31,15 @@ def require_leader(context: grpc.aio.ServicerContext) -> None:
 _FOR_LEARNERS = (pb.StatusRequest, pb.AlarmRequest, pb.HashKVRequest, pb.HashRequest, pb.DefragmentRequest)
 
 
-def _suits_learners(request: Any) -> bool:
-    """Whether a learner, which may lag far behind, answers the request."""
+def _is_allowed_on_learner(request: Any) -> bool:
+    """Whether a learner, which may lag far behind, serves the request."""
     return isinstance(request, _FOR_LEARNERS) or (isinstance(request, pb.RangeRequest) and request.serializable)
 
 
 def _admit(member: Member, request: Any, context: grpc.aio.ServicerContext) -> None:
-    """Raise LearnerOnly or NoLeader if this member must not answer the request."""
-    if member.is_learner and not _suits_learners(request):
-        raise LearnerOnly("a learner answers serializable reads and questions about itself")
+    """Raise LearnerOnly or NoLeader if this member must not serve the request."""
+    if member.is_learner and not _is_allowed_on_learner(request):
+        raise LearnerOnly("a learner serves only serializable reads and requests about itself")
     if not member.node.leader:
         require_leader(context)
 
@@ -65,22 +65,22 @@ def unary(method: Method[S]) -> Method[S]:
         except EtcdError as err:
             await refuse(context, err)
         except InvariantBroken as err:
-            self._member.fail(err)  # gRPC would only answer UNKNOWN and continue
+            self._member.fail(err)  # gRPC would only return UNKNOWN and continue
             raise
 
     return call
 
 
-def at_once(answer: Callable[[S, Any, bytes, UnaryCall], bool]) -> Callable[[Method[S]], Method[S]]:
-    """Decorator for an rpc that ``answer`` can often replace on the native server (``knarr.rpc.http2.prompt``).
+def at_once(handle: Callable[[S, Any, bytes, UnaryCall], bool]) -> Callable[[Method[S]], Method[S]]:
+    """Give an rpc a fast path, ``handle``, on the native server (``knarr.rpc.http2.fast_path``).
 
-    If ``answer`` raises an EtcdError, the call ends with that error's gRPC code and text.
+    If ``handle`` raises an EtcdError, the call ends with that error's gRPC code and text.
     """
 
     def attempt(self: S, request: Any, encoded: bytes, call: UnaryCall) -> bool:
         try:
             _admit(self._member, request, call)
-            return answer(self, request, encoded, call)
+            return handle(self, request, encoded, call)
         except EtcdError as err:
             call.finish(*to_wire(err))
             return True

@@ -15,7 +15,7 @@ R = TypeVar("R")
 
 
 class Cluster(rpc.ClusterServicer):
-    """This member answers MemberList. The leader makes the changes."""
+    """This member serves MemberList. The leader makes the changes."""
 
     def __init__(self, member: Member) -> None:
         self._member = member

@@ -23,8 +23,8 @@ from raftstore.server.forward import hash_of
 log = logging.getLogger(__name__)
 
 _TIMEOUT_S = 10.0
-_GLANCE_S = 5.0
-"""How long a starting member waits for the answer of each other member, which may be down."""
+_STARTUP_TIMEOUT_S = 5.0
+"""How long a starting member waits for the response of each other member, which may be down."""
 
 
 async def compare_repeatedly(member: Member, interval_s: float = HASH_COMPARE_INTERVAL_S) -> None:
@@ -36,13 +36,13 @@ async def compare_repeatedly(member: Member, interval_s: float = HASH_COMPARE_IN
 
 
 async def compare(member: Member) -> None:
-    """Compare the hashes of all members that answer, at the current revision."""
+    """Compare the hashes of all members that respond, at the current revision."""
     revision = member.store.revision
     await asyncio.sleep(2 * member.config.heartbeat_interval_ms / 1000)  # so that the others have applied the revision
     others = sorted(member.node.conf_state.members - {member.id})
-    answers = await asyncio.gather(*(_ask(member, id, revision) for id in others))
+    responses = await asyncio.gather(*(_fetch_hash(member, id, revision) for id in others))
     try:
-        reports = [await hash_of(member, revision), *(report for report in answers if report is not None)]
+        reports = [await hash_of(member, revision), *(report for report in responses if report is not None)]
     except EtcdError:
         return  # the revision has been compacted; the next comparison uses a newer one
     for id in sorted(suspects(reports)):
@@ -50,47 +50,47 @@ async def compare(member: Member) -> None:
             await _raise_alarm(member, id, revision)
 
 
-async def _ask(member: Member, id: MemberId, revision: int) -> Report | None:
+async def _fetch_hash(member: Member, id: MemberId, revision: int) -> Report | None:
     stub = member.peers.stub(id)
     if stub is None:
         return None
     request = raft_pb2.HashRequest(sender=member.identity, revision=revision)
     try:
-        answer = await answer_of(stub.HashKV(request, timeout=_TIMEOUT_S))
+        response = await answer_of(stub.HashKV(request, timeout=_TIMEOUT_S))
     except grpc.aio.AioRpcError:
         return None  # the member lags or is unreachable
-    return Report(id, answer.revision, answer.compact_revision, answer.hash)
+    return Report(id, response.revision, response.compact_revision, response.hash)
 
 
 async def check_at_start(member: Member) -> None:
     """Compare this member's data with the others' before it serves clients. Raises StorageError if it differs.
 
-    Ignores members that do not answer or whose history begins at another revision.
+    Ignores members that do not respond or whose history begins at another revision.
     """
     if not member.born:
         return
     own = await hash_of(member, member.store.revision)
     others = [other for id, other in sorted(member.state_machine.membership.members.items()) if id != member.id]
-    answers = await asyncio.gather(*(_ask_at(member, other, own.revision) for other in others))
-    if member.id in suspects([own, *(report for report in answers if report is not None)]):
+    responses = await asyncio.gather(*(_fetch_hash_by_url(member, other, own.revision) for other in others))
+    if member.id in suspects([own, *(report for report in responses if report is not None)]):
         raise StorageError(
             f"--data-dir {member.config.data_dir}: at revision {own.revision} the data differ from those of the other "
-            f"members: remove this member and add it anew with an empty directory"
+            f"members: remove this member and add it again with an empty directory"
         )
 
 
-async def _ask_at(member: Member, other: pb.Member, revision: int) -> Report | None:
+async def _fetch_hash_by_url(member: Member, other: pb.Member, revision: int) -> Report | None:
     request = raft_pb2.HashRequest(sender=member.identity, revision=revision)
     for url in other.peerURLs:
         try:
             async with open_peer(member.config, url) as channel:
-                answer = await raft_pb2_grpc.RaftStub(channel).HashKV(request, timeout=_GLANCE_S)
+                response = await raft_pb2_grpc.RaftStub(channel).HashKV(request, timeout=_STARTUP_TIMEOUT_S)
         except grpc.aio.AioRpcError as err:
             log.info(
                 "cannot get the hash of a member's data", extra={"member": f"{other.ID:x}", "cause": err.details()}
             )
             continue
-        return Report(other.ID, answer.revision, answer.compact_revision, answer.hash)
+        return Report(other.ID, response.revision, response.compact_revision, response.hash)
     return None
 
 

@@ -81,8 +81,8 @@ class Election(rpc.ElectionServicer):
     async def Resign(self, request: pb.ResignRequest, context: grpc.aio.ServicerContext) -> pb.ResignResponse:
         """Give up leadership. Succeeds also if the caller does not lead any more."""
         leader = _leader_of(request)
-        done = await leave(Queue(self._member, context, leader.name), leader.key, leader.rev)
-        return pb.ResignResponse(header=done.header)
+        response = await leave(Queue(self._member, context, leader.name), leader.key, leader.rev)
+        return pb.ResignResponse(header=response.header)
 
 
 def _leader_of(request: pb.ProclaimRequest | pb.ResignRequest) -> pb.LeaderKey:
@@ -92,11 +92,11 @@ def _leader_of(request: pb.ProclaimRequest | pb.ResignRequest) -> pb.LeaderKey:
 
 
 async def _proclaim(queue: Queue, leader: pb.LeaderKey, value: bytes) -> rpc_pb2.ResponseHeader:
-    same = rpc_pb2.Compare(
+    unchanged = rpc_pb2.Compare(
         key=leader.key, target=rpc_pb2.Compare.CREATE, result=rpc_pb2.Compare.EQUAL, create_revision=leader.rev
     )
     put = rpc_pb2.RequestOp(request_put=rpc_pb2.PutRequest(key=leader.key, value=value, lease=leader.lease))
-    response = await queue.propose(Kind.TXN, rpc_pb2.TxnRequest(compare=[same], success=[put]))
+    response = await queue.propose(Kind.TXN, rpc_pb2.TxnRequest(compare=[unchanged], success=[put]))
     if not response.succeeded:
         raise NotElected("election: not leader")
     return response.header

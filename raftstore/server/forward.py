@@ -1,4 +1,4 @@
-"""Requests that only the leader can answer: lease timing and membership changes. Other members forward them.
+"""Requests that only the leader can serve: lease timing and membership changes. Other members forward them.
 
 The member that received a client's request checks the client's permissions. The leader executes the request.
 """
@@ -24,7 +24,7 @@ R = TypeVar("R")
 
 
 async def ask_leader(member: Member, method: str, request: Any, response: type[R]) -> R:
-    """Have the leader answer a client's request. Returns a message of type ``response``.
+    """Have the leader serve a client's request. Returns a message of type ``response``.
 
     Raises the leader's error, or LeaderChanged.
     """
@@ -33,31 +33,31 @@ async def ask_leader(member: Member, method: str, request: Any, response: type[R
         try:
             if member.leads:
                 return await _HANDLERS[method](member, request)
-            return await _pass_on(member, method, request, response)
+            return await _forward(member, method, request, response)
         except NotLeader:
             continue
-    raise LeaderChanged("leadership moves too often to answer")
+    raise LeaderChanged("the leader changed too often to serve the request")
 
 
-async def _pass_on(member: Member, method: str, request: Any, response: type[R]) -> R:
+async def _forward(member: Member, method: str, request: Any, response: type[R]) -> R:
     stub = member.peers.stub(member.node.leader)
     if stub is None:
         raise LeaderChanged("the leader cannot be reached")
     message = raft_pb2.ForwardRequest(sender=member.identity, method=method, request=request.SerializeToString())
     try:
-        answered = await answer_of(stub.Forward(message, timeout=member.config.request_timeout_s))
+        forwarded = await answer_of(stub.Forward(message, timeout=member.config.request_timeout_s))
     except grpc.aio.AioRpcError as err:
         raise from_wire(err.code(), err.details() or "") from err
-    return response.FromString(answered.response)  # type: ignore[attr-defined]
+    return response.FromString(forwarded.response)  # type: ignore[attr-defined]
 
 
 async def answer(member: Member, method: str, request: bytes) -> bytes:
-    """Answer a request that another member has forwarded. Raises NotLeader and the errors of the request."""
+    """Serve a request that another member has forwarded. Raises NotLeader and the errors of the request."""
     if method not in _HANDLERS:
-        raise Unimplemented(f"this version does not answer {method} for others")
-    await member.linearize()  # a deposed leader must not answer
+        raise Unimplemented(f"this version does not serve forwarded {method} requests")
+    await member.linearize()  # a deposed leader must not respond
     if not member.leads:
-        raise NotLeader("this member leads no more")
+        raise NotLeader("this member is no longer the leader")
     return (await _HANDLERS[method](member, _REQUESTS[method].FromString(request))).SerializeToString()
 
 
@@ -81,7 +81,7 @@ async def _keep_alive(member: Member, request: pb.LeaseKeepAliveRequest) -> pb.L
             full = pb.LeaseCheckpointRequest(checkpoints=[pb.LeaseCheckpoint(ID=request.ID)])
             await member.propose_here(Kind.LEASE_CHECKPOINT, full)
     except LeaseNotFound:
-        pass  # a TTL of 0 tells the client
+        pass  # the client sees a TTL of 0
     return response
 
 

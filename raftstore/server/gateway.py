@@ -68,13 +68,13 @@ class Gateway:
         self._message_bytes_max = message_bytes_max
 
     async def answer(self, request: web.BaseRequest) -> web.StreamResponse:
-        """Answer a request whose path is ``/v3/...``."""
+        """Handle a request whose path is ``/v3/...``."""
         rpc = RPCS.get(request.path.split("/", 2)[2])
         if rpc is None:
             return web.Response(status=404, text="Not Found\n")
         if request.method != "POST":
             return web.Response(status=405, text="Method Not Allowed\n")
-        if "Origin" in request.headers:  # any web page could send requests to a store on its reader's machine
+        if "Origin" in request.headers:  # any web page could send requests to a store on the user's host
             return web.Response(status=403, text="web pages may not use this store\n")
         service, _, method = rpc.partition("/")
         types = descriptor_pool.Default().FindServiceByName(service).methods_by_name[method]
@@ -91,10 +91,10 @@ class Gateway:
 class _Exchange:
     """One request and its response. Implements the parts of ``grpc.aio.ServicerContext`` that the handlers use."""
 
-    def __init__(self, request: web.BaseRequest, handler: Any, answer: type[Message]) -> None:
+    def __init__(self, request: web.BaseRequest, handler: Any, response_type: type[Message]) -> None:
         self._request = request
         self._handler = handler
-        self._answer = answer
+        self._response_type = response_type
         self._stream: web.StreamResponse | None = None
 
     async def run(self, messages: AsyncIterator[Message]) -> web.StreamResponse:
@@ -102,18 +102,18 @@ class _Exchange:
         first = await anext(messages, None)
         decode, behaviour = self._handler.request_deserializer, _behaviour(self._handler)
         if self._handler.request_streaming:
-            request: Any = _encoded(first, messages, decode)
+            request: Any = _convert_requests(first, messages, decode)
         else:
             request = decode(first.SerializeToString() if first else b"")
         if not self._handler.response_streaming:
-            body = await self._in_json(await behaviour(request, self))
+            body = await self._encode_json(await behaviour(request, self))
             return web.Response(body=body, content_type="application/json")
         if inspect.isasyncgenfunction(behaviour):
             async for message in behaviour(request, self):
                 await self.write(message)
         else:
             await behaviour(request, self)
-        return await self._started()
+        return await self._start_stream()
 
     async def refuse(self, refused: Refused) -> web.StreamResponse:
         """Send an error in etcd's format. In a started stream it is the last line."""
@@ -126,18 +126,18 @@ class _Exchange:
         await self._stream.write(_dump({"error": error}) + b"\n")
         return self._stream
 
-    async def _started(self) -> web.StreamResponse:
+    async def _start_stream(self) -> web.StreamResponse:
         if self._stream is None:
             self._stream = web.StreamResponse(headers={"Content-Type": "application/json"})
             await self._stream.prepare(self._request)
         return self._stream
 
-    async def _in_json(self, message: Any) -> bytes:
+    async def _encode_json(self, message: Any) -> bytes:
         serialize = self._handler.response_serializer
         data = serialize(message) if serialize else message
         if len(data) <= _INLINE_BYTES_MAX:
-            return _to_json(self._answer, data)
-        return await asyncio.to_thread(_to_json, self._answer, data)
+            return _to_json(self._response_type, data)
+        return await asyncio.to_thread(_to_json, self._response_type, data)
 
     # -- grpc.aio.ServicerContext --------------------------------------------------------------------------------
 
@@ -160,8 +160,8 @@ class _Exchange:
 
     async def write(self, message: Any) -> None:
         """Send one message of a response stream."""
-        stream = await self._started()
-        await stream.write(b'{"result":%b}\n' % await self._in_json(message))
+        stream = await self._start_stream()
+        await stream.write(b'{"result":%b}\n' % await self._encode_json(message))
 
 
 def _behaviour(handler: Any) -> Any:
@@ -176,7 +176,7 @@ def _dump(value: Any) -> bytes:
     return json.dumps(value, separators=(",", ":"), ensure_ascii=False).encode()
 
 
-async def _encoded(first: Message | None, rest: AsyncIterator[Message], decode: Any) -> AsyncIterator[Any]:
+async def _convert_requests(first: Message | None, rest: AsyncIterator[Message], decode: Any) -> AsyncIterator[Any]:
     """Convert a stream of requests to the form that the handler expects."""
     if first is not None:
         yield decode(first.SerializeToString())
@@ -189,17 +189,17 @@ async def _messages(body: StreamReader, kind: type[Message], bytes_max: int) -> 
 
     Raises Refused if the body begins with invalid data, or for a message larger than ``bytes_max``.
     """
-    good = False
+    has_valid = False
     try:
         async for value in _values(body, 2 * bytes_max):
             if not isinstance(value, dict | None):
-                raise ValueError(f"{value!r} is no object")
+                raise ValueError(f"{value!r} is not an object")
             message = json_format.ParseDict(value or {}, kind(), ignore_unknown_fields=True)
             _check_size(message.ByteSize(), bytes_max)
             yield message
-            good = True
+            has_valid = True
     except (ValueError, RecursionError, json_format.Error) as err:
-        if not good:
+        if not has_valid:
             text = f"the request is not a JSON {kind.DESCRIPTOR.name}: {err}"
             raise Refused(grpc.StatusCode.INVALID_ARGUMENT, text) from err
 

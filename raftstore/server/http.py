@@ -62,7 +62,7 @@ class Pages:
         """etcd's health status. ``?exclude=NOSPACE`` ignores an alarm, ``?serializable=true`` needs no leader."""
         reason = self._alarm(request.query.getall("exclude", [])) or self._member.room.trouble
         if not reason:
-            reason = await self._unready(request.query.get("serializable") == "true")
+            reason = await self._unready_reason(request.query.get("serializable") == "true")
         return web.json_response({"health": "false" if reason else "true", "reason": reason}, status=_status(reason))
 
     async def livez(self, request: web.BaseRequest) -> web.Response:
@@ -71,7 +71,7 @@ class Pages:
 
     async def readyz(self, request: web.BaseRequest) -> web.Response:
         """Whether this member can serve linearizable reads now."""
-        reason = await self._unready(False)
+        reason = await self._unready_reason(False)
         return web.Response(text=f"{reason or 'ok'}\n", status=_status(reason))
 
     async def version(self, request: web.BaseRequest) -> web.Response:
@@ -92,7 +92,7 @@ class Pages:
                 return f"ALARM {name}"
         return ""
 
-    async def _unready(self, serializable: bool) -> str:
+    async def _unready_reason(self, serializable: bool) -> str:
         if serializable:
             return ""
         if not self._member.node.leader:
@@ -162,12 +162,12 @@ def render(member: Member, clients: http2.Server | None) -> str:
         "etcd_disk_backend_commit_duration_seconds", "Latency of database commits.", member.backend.commit_durations
     )
     if clients is not None:
-        _tell_calls(text, clients)
+        _add_client_metrics(text, clients)
     text.process()
     return text.render()
 
 
-def _tell_calls(text: Text, server: http2.Server) -> None:
+def _add_client_metrics(text: Text, server: http2.Server) -> None:
     received, sent = server.traffic()
     text.counter("etcd_network_client_grpc_received_bytes_total", "Bytes received from gRPC clients.", received)
     text.counter("etcd_network_client_grpc_sent_bytes_total", "Bytes sent to gRPC clients.", sent)

@@ -38,10 +38,10 @@ class JsonValues:
 
     def end(self) -> Iterator[Any]:
         """Return the remaining values at the end of the text. Raises ValueError for an invalid or incomplete one."""
-        text, at = self._text.decode(), 0
+        text, offset = self._text.decode(), 0
         self._text.clear()
-        while begin := _BEGIN.search(text, at):
-            value, at = _decode(text, begin.start())
+        while begin := _BEGIN.search(text, offset):
+            value, offset = _decode(text, begin.start())
             yield value
 
     def _may_end_after(self, data: bytes) -> bool:

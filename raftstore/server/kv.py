@@ -31,8 +31,8 @@ class KV(rpc.KVServicer):
     def __init__(self, member: Member) -> None:
         self._member = member
 
-    def _read_at_once(self, request: pb.RangeRequest, encoded: bytes, call: UnaryCall) -> bool:
-        """Answer a range that is short and need not wait for other members."""
+    def _read_fast_path(self, request: pb.RangeRequest, encoded: bytes, call: UnaryCall) -> bool:
+        """Serve a range that is short and need not wait for other members."""
         member = self._member
         validate.check_range(request)
         if not request.serializable and not member.is_current():
@@ -43,7 +43,7 @@ class KV(rpc.KVServicer):
         call.reply(self._read(request))
         return True
 
-    @at_once(_read_at_once)
+    @at_once(_read_fast_path)
     @unary
     async def Range(self, request: pb.RangeRequest, context: grpc.aio.ServicerContext) -> pb.RangeResponse:
         """Read keys, linearizable unless ``serializable``."""

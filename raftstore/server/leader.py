@@ -1,4 +1,4 @@
-"""End client streams when the member stops, and, if the client wants that, after a long time without a leader."""
+"""End client streams when the member stops and, if the client requests it, after a long time without a leader."""
 
 import asyncio
 from collections.abc import AsyncIterator

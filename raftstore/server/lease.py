@@ -19,7 +19,7 @@ from raftstore.server.leader import while_running
 
 
 class Lease(rpc.LeaseServicer):
-    """Grants and revocations go through the log. The leader keeps the time."""
+    """Grants and revocations go through the log. The leader tracks expiry."""
 
     def __init__(self, member: Member) -> None:
         self._member = member
@@ -30,7 +30,7 @@ class Lease(rpc.LeaseServicer):
     ) -> pb.LeaseGrantResponse:
         """Grant a lease with at least the requested TTL."""
         if request.TTL > LEASE_TTL_S_MAX:
-            raise LeaseTTLTooLarge(f"a lease may live {LEASE_TTL_S_MAX} s")
+            raise LeaseTTLTooLarge(f"the maximum lease TTL is {LEASE_TTL_S_MAX} s")
         granted = pb.LeaseGrantRequest(
             ID=request.ID or free_lease_id(self._member), TTL=max(request.TTL, self._member.config.lease_ttl_s_min)
         )
@@ -40,13 +40,13 @@ class Lease(rpc.LeaseServicer):
     async def LeaseRevoke(
         self, request: pb.LeaseRevokeRequest, context: grpc.aio.ServicerContext
     ) -> pb.LeaseRevokeResponse:
-        """End a lease and delete its keys."""
+        """Revoke a lease and delete its keys."""
         return await self._member.propose(Kind.LEASE_REVOKE, request, identify(self._member, context))
 
     async def LeaseKeepAlive(
         self, requests: AsyncIterator[pb.LeaseKeepAliveRequest], context: grpc.aio.ServicerContext
     ) -> AsyncIterator[pb.LeaseKeepAliveResponse]:
-        """Renew a lease for every request. A response with a TTL of 0 means that the lease has ended."""
+        """Renew a lease for every request. A response with a TTL of 0 means that the lease no longer exists."""
         try:
             if self._member.is_learner:
                 raise LearnerOnly("a learner renews no leases")

@@ -37,5 +37,5 @@ class Lock(rpc.LockServicer):
     async def Unlock(self, request: pb.UnlockRequest, context: grpc.aio.ServicerContext) -> pb.UnlockResponse:
         """Delete the lock's key. Succeeds also if the key does not exist."""
         delete = rpc_pb2.DeleteRangeRequest(key=request.key)
-        done = await self._member.propose(Kind.DELETE_RANGE, delete, identify(self._member, context))
-        return pb.UnlockResponse(header=done.header)
+        response = await self._member.propose(Kind.DELETE_RANGE, delete, identify(self._member, context))
+        return pb.UnlockResponse(header=response.header)

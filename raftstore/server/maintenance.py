@@ -119,10 +119,10 @@ class Maintenance(rpc.MaintenanceServicer):
         """Refuse every target with etcd's errors, since there is no older version of this store."""
         self._check_admin(context)
         if request.action == pb.DowngradeRequest.CANCEL:
-            raise NoDowngrade("no downgrade is under way")
+            raise NoDowngrade("no downgrade is in progress")
         if not _VERSION.fullmatch(request.version):
             raise DowngradeTargetFormat("a target is MAJOR.MINOR, such as 3.5")
-        raise InvalidDowngradeTarget("this store cannot become an older one")
+        raise InvalidDowngradeTarget("this store cannot be downgraded")
 
     def _check_admin(self, context: grpc.aio.ServicerContext) -> None:
         self._member.state_machine.auth.check_admin(identify(self._member, context))
@@ -135,7 +135,7 @@ class Maintenance(rpc.MaintenanceServicer):
         self._check_admin(context)
         member = self._member
         if not member.leads:
-            raise NotLeader("ask the leader")
+            raise NotLeader("send this request to the leader")
         member.node.transfer_leadership(request.targetID)
         await member.await_leader(request.targetID)
         return pb.MoveLeaderResponse()

@@ -84,12 +84,12 @@ class Raft(rpc.RaftServicer):
         except BaseException as err:
             path.unlink(missing_ok=True)
             if isinstance(err, OSError):
-                await _refuse(context, f"cannot take the snapshot: {err}")
+                await _refuse(context, f"cannot receive the snapshot: {err}")
             raise
         return pb.SnapshotResponse()
 
     async def Forward(self, request: pb.ForwardRequest, context: grpc.aio.ServicerContext) -> pb.ForwardResponse:
-        """Answer a client's request that another member forwarded to this one as the leader."""
+        """Serve a client's request that another member forwarded to this one as the leader."""
         await self._check(request.sender, self._member.id, context)
         try:
             return pb.ForwardResponse(response=await answer(self._member, request.method, request.request))
@@ -106,16 +106,16 @@ class Raft(rpc.RaftServicer):
         return pb.HashResponse(hash=report.hash, revision=report.revision, compact_revision=report.compact_revision)
 
     async def _check(self, sender: pb.Identity, to: int, context: grpc.aio.ServicerContext) -> None:
-        if text := _objection(self._member, sender, to):
+        if text := _rejection_reason(self._member, sender, to):
             await _refuse(context, text)
 
 
-def _objection(member: Member, sender: pb.Identity, to: int) -> str:
-    """Why to refuse a sender: wrong cluster, removed member or wrong receiver. Empty if there is no reason."""
+def _rejection_reason(member: Member, sender: pb.Identity, to: int) -> str:
+    """Return the reason to reject a sender: wrong cluster, removed member or wrong receiver. Empty if there is none."""
     if sender.cluster_id != member.cluster_id:
         return (
-            f"cluster ID mismatch: the member {sender.member_id:x} is of cluster {sender.cluster_id:x}, "
-            f"this one of {member.cluster_id:x}"
+            f"cluster ID mismatch: the member {sender.member_id:x} belongs to cluster {sender.cluster_id:x}, "
+            f"this one to {member.cluster_id:x}"
         )
     if sender.member_id in member.state_machine.membership.removed:
         return REMOVED
@@ -137,7 +137,7 @@ async def _receive(requests: AsyncIterator[pb.SnapshotRequest], path: Path, size
         file.flush()
         await asyncio.to_thread(os.fsync, file.fileno())
     if path.stat().st_size != size:
-        raise OSError(f"{path.stat().st_size} bytes came of {size}")
+        raise OSError(f"received {path.stat().st_size} of {size} bytes")
     if sent and sent != digest.digest():
         raise OSError("it is damaged: its checksum is wrong")
 

@@ -57,8 +57,8 @@ class Queue:
         """Wait until the queue has no older key. Raises SessionExpired if the waiter's own key is deleted."""
         while ahead := self._last_before(create_revision):
             await self.changed(ahead.key)
-        mine = self._member.store.get(key)
-        if mine is None or mine.create_revision != create_revision:
+        own_pair = self._member.store.get(key)
+        if own_pair is None or own_pair.create_revision != create_revision:
             raise SessionExpired("mutex: session is expired")
 
     def first(self) -> KeyValue | None:
@@ -84,18 +84,18 @@ class Queue:
 
     async def changed(self, key: bytes, range_end: bytes = b"") -> None:
         """Wait for the next change in the range. Raises Stopped if the member stops."""
-        alarm = _Alarm()
+        signal = _ChangeSignal()
         watch = pb.WatchCreateRequest(key=key, range_end=range_end)
-        watcher = Watcher(0, watch, self._member.store.revision + 1, alarm)
+        watcher = Watcher(0, watch, self._member.store.revision + 1, signal)
         self._member.watches.add(watcher)
         try:
             async with while_running(self._member):
-                await alarm.rang.wait()
+                await signal.rang.wait()
         finally:
             self._member.watches.remove(watcher)
 
 
-class _Alarm:
+class _ChangeSignal:
     """A Sink that only signals that something has changed."""
 
     def __init__(self) -> None:
@@ -120,6 +120,6 @@ class _Alarm:
 
 async def leave(queue: Queue, key: bytes, create_revision: int) -> pb.TxnResponse:
     """Delete the waiter's key, unless it has been deleted and created again."""
-    same = pb.Compare(key=key, target=pb.Compare.CREATE, result=pb.Compare.EQUAL, create_revision=create_revision)
+    unchanged = pb.Compare(key=key, target=pb.Compare.CREATE, result=pb.Compare.EQUAL, create_revision=create_revision)
     delete = pb.RequestOp(request_delete_range=pb.DeleteRangeRequest(key=key))
-    return await queue.propose(Kind.TXN, pb.TxnRequest(compare=[same], success=[delete]))
+    return await queue.propose(Kind.TXN, pb.TxnRequest(compare=[unchanged], success=[delete]))

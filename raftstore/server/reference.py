@@ -15,7 +15,7 @@ def new_server(receive_bytes_max: int, keepalive_interval_s: float, keepalive_ti
             ("grpc.max_send_message_length", -1),
             ("grpc.keepalive_time_ms", int(keepalive_interval_s * 1000)),
             ("grpc.keepalive_timeout_ms", int(keepalive_timeout_s * 1000)),
-            # Allow clients to ping as often as members do. By default gRPC answers with GOAWAY too_many_pings.
+            # Allow clients to ping as often as members do. By default gRPC responds with GOAWAY too_many_pings.
             ("grpc.http2.min_ping_interval_without_data_ms", 500),
             ("grpc.keepalive_permit_without_calls", 1),
             # Report a second process on the same port as an error instead of sharing the port.

@@ -63,7 +63,7 @@ async def serve(config: Config) -> None:
         await member.ready()
         server = client_server(member)
         for url in config.listen_metrics_urls:
-            from raftstore.server.http import serving_http  # here, since few need it and it takes 12 MiB
+            from raftstore.server.http import serving_http  # imported lazily: it is rarely needed and takes 12 MiB
 
             counted = server if isinstance(server, http2.Server) else None
             await stack.enter_async_context(serving_http(member, url, counted))
@@ -109,7 +109,9 @@ def _check_free(url: str) -> None:
         try:
             probe.bind((parts.hostname or "", parts.port or 0))
         except OSError as err:
-            raise AddressInUse(f"cannot listen on {url}: {err.strerror}; stop what holds it or choose another") from err
+            raise AddressInUse(
+                f"cannot listen on {url}: {err.strerror}; stop the process that uses it or choose another address"
+            ) from err
 
 
 def client_server(member: Member) -> Any:

@@ -53,7 +53,7 @@ def add_watch(member: Member, server: grpc.aio.Server) -> None:
             await refuse(context, err)
         except BaseExceptionGroup as group:
             if group.subgroup(InvariantBroken):
-                member.fail(group)  # gRPC would only answer UNKNOWN and continue
+                member.fail(group)  # gRPC would only return UNKNOWN and continue
             raise
 
     handler = grpc.stream_stream_rpc_method_handler(serve, request_deserializer=pb.WatchRequest.FromString)
@@ -73,9 +73,9 @@ class WatchStream:
         self._quiet: set[int] = set()
         self._outbox: deque[bytes] = deque()
         self._outbox_bytes = 0
-        self._progress_asked = False
+        self._progress_requested = False
         self._wake = asyncio.Event()
-        self._room = asyncio.Event()
+        self._has_space = asyncio.Event()
         """Set when responses have been sent. The reader waits for it while the queue is full."""
         self._send_nowait: Callable[[bytes], bool] = lambda data: False
         """Sends a response immediately if the connection allows it, without waking the writer task. With a hundred
@@ -103,11 +103,11 @@ class WatchStream:
             elif request.HasField("cancel_request"):
                 self._cancel(request.cancel_request.watch_id)
             elif request.HasField("progress_request"):
-                self._progress_asked = True
+                self._progress_requested = True
                 self._wake.set()
             while self.full():  # accept no more requests from a client that does not read responses
-                self._room.clear()
-                await self._room.wait()
+                self._has_space.clear()
+                await self._has_space.wait()
 
     def _create(self, request: pb.WatchCreateRequest) -> None:
         refusal = self._refusal(request)
@@ -160,10 +160,10 @@ class WatchStream:
         """See Sink."""
         self._quiet.discard(watcher.id)
         if not watcher.fragment:
-            whole = events.responses.get(watcher.id)
-            if whole is None:
-                whole = events.responses[watcher.id] = self._head(watcher) + events.joined
-            self._queue(whole)
+            response = events.responses.get(watcher.id)
+            if response is None:
+                response = events.responses[watcher.id] = self._head(watcher) + events.joined
+            self._queue(response)
             return
         head = self._head(watcher)
         pieces = list(_fragments(events.pieces, self._member.config.max_request_bytes + RECEIVE_OVERHEAD_BYTES))
@@ -212,8 +212,8 @@ class WatchStream:
                         self._hub.catch_up(watcher)
                     await asyncio.sleep(0)  # let other tasks run
                 await self._drain(context)
-            if self._progress_asked:
-                self._answer_progress()
+            if self._progress_requested:
+                self._respond_to_progress_request()
                 await self._drain(context)
 
     async def _drain(self, context: grpc.aio.ServicerContext) -> None:
@@ -221,22 +221,22 @@ class WatchStream:
             data = self._outbox.popleft()
             await context.write(data)
             self._outbox_bytes -= len(data)
-            self._room.set()
+            self._has_space.set()
 
     # -- progress ------------------------------------------------------------------------------------------------
 
-    def _answer_progress(self) -> None:
-        """Answer a progress request.
+    def _respond_to_progress_request(self) -> None:
+        """Respond to a progress request.
 
-        No watcher lags here, so all events up to the current revision precede the answer.
+        No watcher lags here, so all events up to the current revision precede the response.
         """
-        self._progress_asked = False
+        self._progress_requested = False
         started = all(watcher.next_revision <= self._revision + 1 for watcher in self._watchers.values())
         if self._watchers and started:
             self._respond(pb.WatchResponse(watch_id=_PROGRESS_ID))
 
     async def _notify_progress(self) -> None:
-        """Send progress notifications to watchers that want them and had no event for an interval."""
+        """Send progress notifications to watchers that requested them and had no event for an interval."""
         while True:
             self._quiet = {watcher.id for watcher in self._watchers.values() if watcher.progress_notify}
             await asyncio.sleep(self._member.config.watch_progress_notify_interval_s)

@@ -65,7 +65,7 @@ class _OSFile:
     def write_durably(self, data: bytes, offset: int) -> None:
         end = offset + len(data)
         if self._filled < end < self._reserved:
-            # Write zeros ahead of the data: a synchronised write into merely reserved space takes up to twice as long.
+            # Write zeros ahead of the data: a synchronous write into merely reserved space takes up to twice as long.
             self._filled = min(end + _FILL_BYTES, self._reserved)
             data += bytes(self._filled - end)
         # RWF_DSYNC replaces a separate fdatasync: after every system call this thread waits for the interpreter lock.

@@ -4,7 +4,7 @@ Layout, little-endian, each record padded with zeros to a multiple of 8 bytes::
 
     | crc u32 | size u32 | batch u32 | kind u8 | ends u8 | 0 0 | payload[size] |
 
-``crc`` is the CRC-32 of everything after it. A batch is one synchronised write; ``batch`` is its number in the segment,
+``crc`` is the CRC-32 of everything after it. A batch is one synchronous write; ``batch`` is its number in the segment,
 from 1, and ``ends`` is 1 in the last record of a batch.
 
 Batch n + 1 is written only after the disk has confirmed batch n. This distinguishes corruption from an interrupted
@@ -70,11 +70,11 @@ class SegmentHead(NamedTuple):
 
 
 def encode_batch(batch: int, items: Sequence[tuple[Kind, bytes]], seed: int = 0) -> bytes:
-    """Encode the records of one synchronised write."""
+    """Encode the records of one synchronous write."""
     parts: list[bytes] = []
     last = len(items) - 1
-    for at, (kind, payload) in enumerate(items):
-        body = _HEAD_BODY.pack(len(payload), batch, kind, at == last)
+    for position, (kind, payload) in enumerate(items):
+        body = _HEAD_BODY.pack(len(payload), batch, kind, position == last)
         crc = crc32(payload, crc32(body, seed))
         parts += (crc.to_bytes(4, "little"), body, payload, bytes(-len(payload) % _ALIGN))
     return b"".join(parts)

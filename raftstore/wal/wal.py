@@ -1,7 +1,7 @@
-"""The segmented log: append a batch with one synchronised write, read everything at start, remove old segments.
+"""The segmented log: append a batch with one synchronous write, read everything at start, remove old segments.
 
 A segment is a file ``<sequence>-<first index>.wal``. It is created under a temporary name, preallocated and
-synchronised before it gets its final name, so that every existing segment is complete. All methods block; one thread
+synced before it gets its final name, so that every existing segment is complete. All methods block; one thread
 owns the log.
 """
 
@@ -37,7 +37,7 @@ from raftstore.wal.record import (
 
 _SUFFIX = ".wal"
 _TEMPORARY = ".tmp"
-_NOTHING = HardState()
+_EMPTY_STATE = HardState()
 
 
 class Identity(NamedTuple):
@@ -74,7 +74,7 @@ class Wal:
         identity: Identity,
         segment_bytes: int = WAL_SEGMENT_BYTES,
         first_index: Index = 1,
-        hard_state: HardState = _NOTHING,
+        hard_state: HardState = _EMPTY_STATE,
     ) -> None:
         """Open the log in ``directory`` and read its content into ``recovered``.
 
@@ -204,13 +204,13 @@ class Wal:
 
     def _read_segments(self) -> list[Entry]:
         entries: list[Entry] = []
-        for at, segment in enumerate(self._segments):
+        for position, segment in enumerate(self._segments):
             file = self._fs.open(segment.path)
             scan = scan_segment(memoryview(file.read()))
-            last = at == len(self._segments) - 1
+            last = position == len(self._segments) - 1
             head = self._check_scan(segment, scan)
-            if at and self._batch < head.batch_before:
-                raise _decayed(self._segments[at - 1], self._offset)
+            if position and self._batch < head.batch_before:
+                raise _corruption_error(self._segments[position - 1], self._offset)
             self._offset, self._batch, self._seed = scan.end, scan.batch, head.seed
             for record in scan.records[1:]:
                 self._replay(record, entries, segment)
@@ -223,7 +223,7 @@ class Wal:
     def _check_scan(self, segment: _Segment, scan: Scan) -> SegmentHead:
         """Return the segment's head. Raises StorageError if the segment is corrupt or belongs to another member."""
         if scan.decayed or not scan.records or scan.records[0].kind != Kind.SEGMENT:
-            raise _decayed(segment, scan.end)
+            raise _corruption_error(segment, scan.end)
         try:
             head = parse_head(scan.records[0].payload)
         except ValueError as err:
@@ -233,7 +233,7 @@ class Wal:
             self.identity = owner
             self.last_index = segment.first_index - 1
         elif owner != self.identity:
-            raise StorageError(f"{segment.path} is of another member than the files before it: restore its directory")
+            raise StorageError(f"{segment.path} belongs to another member than earlier files: restore its directory")
         self._state = head.hard_state
         return head
 
@@ -249,7 +249,7 @@ class Wal:
                 # Below 0: the replaced entries began in a segment that has since been trimmed.
                 keep = max(entry.index - entries[0].index, 0)
                 if keep > len(entries):
-                    raise _decayed(segment, record.end)
+                    raise _corruption_error(segment, record.end)
                 del entries[keep:]
             entries.append(entry)
             self.last_index = entry.index
@@ -266,9 +266,9 @@ def _failure(err: OSError, what: str) -> StorageError:
     return kind(f"{what}: {err.strerror or err}")
 
 
-def _decayed(segment: _Segment, offset: int) -> StorageError:
+def _corruption_error(segment: _Segment, offset: int) -> StorageError:
     return StorageError(
         f"{segment.path} is damaged at byte {offset}, in a part the disk had confirmed: acknowledged writes may be "
-        f"lost. Check the disk, then restore this member from a backup or remove it from its cluster and add it anew; "
+        f"lost. Check the disk, then restore this member from a backup or remove it from its cluster and add it again; "
         f"do not delete the file"
     )

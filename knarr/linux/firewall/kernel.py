@@ -60,7 +60,7 @@ RECHECK_S, RECHECK_LEGACY_S = 60.0, 5.0
 """How often to check the rules without a notification. iptables-legacy sends none."""
 SIOCGIFMTU, DEFAULT_MTU = 0x8921, 1500
 TUNNEL_BYTES = 80
-"""The most that a tunnel between machines adds to a pod's packet: WireGuard over IPv6."""
+"""The maximum overhead that a tunnel between nodes adds to a pod's packet: WireGuard over IPv6."""
 
 
 class Firewall:
@@ -74,32 +74,32 @@ class Firewall:
         self._owner = owner
         self._kernel = kernel
         self._logged: list[Obstacle] = []
-        self._asked: set[tuple[str, int]] = set()  # Trust steps done: (bridge, table); a new table needs new ones
+        self._trusted: set[tuple[str, int]] = set()  # Trust steps done: (bridge, table); a new table needs new ones
         self.tables: list[Table] = []
         """The foreign tables at the end of the last :meth:`open`."""
 
     def open(self, packets: Sequence[Packet], known: list[Table] | None = None) -> list[Obstacle]:
         """Let ``packets`` pass as far as possible. Return the remaining obstacles, and log those that are new.
 
-        ``known`` are the :attr:`tables` that another owner has just read. They are read again before any change. Raises
+        ``known`` are the :attr:`tables` that another owner has just read. They are reread before any change. Raises
         NetlinkError if the rules cannot be read.
         """
         tables = read(self._kernel) if known is None or plan(known, packets, self._owner) else known
         if steps := [step for step in plan(tables, packets, self._owner) if self._is_new(step)]:
             apply(self._kernel, steps)
             tables = read(self._kernel)
-        left = obstacles(tables, packets)
-        for obstacle in left:
+        remaining = obstacles(tables, packets)
+        for obstacle in remaining:
             if obstacle not in self._logged:
-                log.warning("a firewall drops our packets", extra={"cause": str(obstacle)})
-        self._logged, self.tables = left, tables
-        return left
+                log.warning("a firewall drops cluster traffic", extra={"cause": str(obstacle)})
+        self._logged, self.tables = remaining, tables
+        return remaining
 
     def close(self, bridge: str = "") -> None:
         """Delete all rules of the owner. Raises NetlinkError.
 
-        ``bridge`` is the bridge that the caller removes, if any: firewalld is not to trust it any more. An earlier
-        process, or one of another owner, may have asked for that trust.
+        ``bridge`` is the bridge that the caller removes, if any, and that firewalld should stop trusting. An earlier
+        process, or another owner's process, may have requested that trust.
         """
         tables = read(self._kernel)
         steps: list[Step] = [*withdraw(tables, self._owner)]
@@ -110,13 +110,13 @@ class Firewall:
     def _is_new(self, step: Step) -> bool:
         if not isinstance(step, Trust):
             return True
-        is_new = (step.device, step.table) not in self._asked
-        self._asked.add((step.device, step.table))
+        is_new = (step.device, step.table) not in self._trusted
+        self._trusted.add((step.device, step.table))
         return is_new
 
 
 def look(packets: Sequence[Packet]) -> list[Obstacle]:
-    """Return what drops ``packets`` now. Raises NetlinkError if the rules cannot be read."""
+    """Return the obstacles that currently drop ``packets``. Raises NetlinkError if the rules cannot be read."""
     with Netlink(NETLINK_NETFILTER) as kernel:
         return obstacles(read(kernel), packets)
 
@@ -133,8 +133,8 @@ def uplink() -> str:
 def uplink_mtu() -> int:
     """Return the MTU of the default route's device, or that of Ethernet if there is none."""
     with suppress(OSError), socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sock:
-        answer = fcntl.ioctl(sock, SIOCGIFMTU, struct.pack("16s24x", uplink().encode()))
-        return int(struct.unpack_from("i", answer, 16)[0])
+        response = fcntl.ioctl(sock, SIOCGIFMTU, struct.pack("16s24x", uplink().encode()))
+        return int(struct.unpack_from("i", response, 16)[0])
     return DEFAULT_MTU
 
 
@@ -143,12 +143,12 @@ def pod_bridges() -> list[str]:
 
     Our bridges have ``route_localnet`` set, which lets the node's localhost reach pods.
     """
-    ours = []
+    bridges = []
     for path in DEVICES.glob("*/route_localnet"):
-        with suppress(OSError):  # pods end all the time, and their devices with them
+        with suppress(OSError):  # a pod's device may disappear at any time
             if path.read_text().strip() == "1" and path.parent.name not in ("all", "default"):
-                ours.append(path.parent.name)
-    return ours or [""]
+                bridges.append(path.parent.name)
+    return bridges or [""]
 
 
 # --- reading ---------------------------------------------------------------------------------------------------------
@@ -183,21 +183,21 @@ def has_legacy() -> bool:
 
 
 def _read_legacy() -> list[Table]:
-    return [legacy.parse(_run([_tool(""), "-w", "-S"]))] if has_legacy() else []
+    return [legacy.parse(_run([_legacy_command(""), "-w", "-S"]))] if has_legacy() else []
 
 
-def _tool(end: str) -> str:
+def _legacy_command(suffix: str) -> str:
     """Return the path of iptables-legacy, or of an ``iptables`` that is not the nftables variant."""
-    plain = shutil.which(f"iptables{end}") or ""
-    return shutil.which(f"iptables-legacy{end}") or ("" if "nft" in Path(plain).resolve().name else plain)
+    plain = shutil.which(f"iptables{suffix}") or ""
+    return shutil.which(f"iptables-legacy{suffix}") or ("" if "nft" in Path(plain).resolve().name else plain)
 
 
-def _run(argv: Sequence[str], given: str = "") -> str:
+def _run(argv: Sequence[str], stdin: str = "") -> str:
     """Run a tool and return its output. Log a warning if the tool fails or does not exist."""
     try:
-        done = subprocess.run(
+        proc = subprocess.run(
             argv,
-            input=given,
+            input=stdin,
             capture_output=True,
             encoding="utf-8",
             errors="replace",  # a comment may have any encoding
@@ -205,11 +205,11 @@ def _run(argv: Sequence[str], given: str = "") -> str:
             check=False,
         )
     except (OSError, subprocess.TimeoutExpired) as err:
-        log.warning("cannot run a firewall's tool", extra={"command": " ".join(argv), "cause": str(err)})
+        log.warning("cannot run a firewall command", extra={"command": " ".join(argv), "cause": str(err)})
         return ""
-    if done.returncode:
-        log.warning("a firewall's tool failed", extra={"command": " ".join(argv), "cause": done.stderr.strip()[-500:]})
-    return done.stdout
+    if proc.returncode:
+        log.warning("firewall command failed", extra={"command": " ".join(argv), "cause": proc.stderr.strip()[-500:]})
+    return proc.stdout
 
 
 # --- changing --------------------------------------------------------------------------------------------------------
@@ -224,14 +224,14 @@ def apply(kernel: Netlink, steps: Iterable[Step]) -> None:
             _run(["firewall-cmd", "--quiet", "--zone=trusted", f"--{verb}-interface={step.device}"])
         else:
             by_table.setdefault((*step.table.key, step.table.is_legacy), []).append(step)
-    for (_, _, is_legacy), mine in by_table.items():
+    for (_, _, is_legacy), table_steps in by_table.items():
         if is_legacy:
-            _run([_tool("-restore"), "-w", "--noflush"], legacy.restore(mine))
+            _run([_legacy_command("-restore"), "-w", "--noflush"], legacy.restore(table_steps))
             continue
         try:
-            kernel.request(*nft.transaction(map(_request, mine)))
+            kernel.request(*nft.transaction(map(_request, table_steps)))
         except NetlinkError as err:  # the rules just changed (a notification follows), or a kernel module is missing
-            log.warning("cannot change our firewall rules", extra={"cause": f"cannot {err.filename}: {err.strerror}"})
+            log.warning("cannot update firewall rules", extra={"cause": f"cannot {err.filename}: {err.strerror}"})
 
 
 def _request(step: Insert | Delete) -> Request:
@@ -246,15 +246,15 @@ def _request(step: Insert | Delete) -> Request:
 
 
 async def follow(own: Container[str], check: Callable[[], Awaitable[object]]) -> None:
-    """Call ``check`` now, whenever others change their rules or delete one of our ``own`` tables, and periodically.
+    """Call ``check`` now, whenever another program changes its rules or deletes a table in ``own``, and periodically.
 
     Runs until cancelled. An OSError of ``check`` is logged, and ``check`` is called again next time.
     """
     changed = asyncio.Event()
     changed.set()
-    with _listening() as sock:
+    with _open_monitor_socket() as sock:
         loop = asyncio.get_running_loop()
-        loop.add_reader(sock.fileno(), lambda: changed.set() if _has_news(sock, own) else None)
+        loop.add_reader(sock.fileno(), lambda: changed.set() if _drain_notifications(sock, own) else None)
         checked_at = loop.time()
         try:
             while True:
@@ -274,25 +274,25 @@ async def follow(own: Container[str], check: Callable[[], Awaitable[object]]) ->
             loop.remove_reader(sock.fileno())
 
 
-def _listening() -> socket.socket:
+def _open_monitor_socket() -> socket.socket:
     kind = socket.SOCK_RAW | socket.SOCK_CLOEXEC | socket.SOCK_NONBLOCK
     sock = socket.socket(socket.AF_NETLINK, kind, NETLINK_NETFILTER)
     sock.bind((0, NFNLGRP_NFTABLES))
     return sock
 
 
-def _has_news(sock: socket.socket, own: Container[str]) -> bool:
+def _drain_notifications(sock: socket.socket, own: Container[str]) -> bool:
     """Read the pending notifications, and return whether any of them matters."""
-    has_news = False
+    changed = False
     while True:
         try:
-            heard = sock.recv(RECEIVE_BYTES)
+            data = sock.recv(RECEIVE_BYTES)
         except BlockingIOError:
-            return has_news
+            return changed
         except OSError as err:  # ENOBUFS: the socket's buffer overflowed, and notifications are lost
-            has_news = has_news or err.errno == errno.ENOBUFS
+            changed = changed or err.errno == errno.ENOBUFS
             continue
-        has_news = has_news or any(matters(message, own) for _, message in split(heard))
+        changed = changed or any(matters(message, own) for _, message in split(data))
 
 
 def matters(message: Message, own: Container[str]) -> bool:

@@ -23,31 +23,31 @@ PROTOCOLS = {"tcp": 6, "udp": 17, "icmp": 1, "sctp": 132}
 UNKNOWN = Expression("unknown", {})
 
 
-def parse(listed: str) -> Table:
+def parse(output: str) -> Table:
     """Parse the filter table from the output of ``iptables-legacy -S``."""
     chains: dict[str, Chain] = {}
     rules: dict[str, list[Rule]] = {}
-    for line in listed.splitlines():
+    for line in output.splitlines():
         match shlex.split(line):
             case ["-P", name, policy, *_]:
                 chains[name] = Chain(name, HOOKS.get(name), 0, VERDICTS.get(policy, nft.ACCEPT))
             case ["-N", name, *_]:
                 chains[name] = Chain(name)
             case ["-A", name, *words]:
-                place = len(rules.setdefault(name, [])) + 1
+                position = len(rules.setdefault(name, [])) + 1
                 comment = words[words.index("--comment") + 1] if "--comment" in words else ""
-                rules[name].append(Rule(place, tuple(_expressions(words)), comment))
-    whole = {
+                rules[name].append(Rule(position, tuple(_expressions(words)), comment))
+    complete_chains = {
         name: Chain(name, chain.hook, chain.priority, chain.policy, tuple(rules.get(name, ())))
         for name, chain in chains.items()
     }
-    return Table(nft.NFPROTO_IPV4, "filter", whole, is_legacy=True)
+    return Table(nft.NFPROTO_IPV4, "filter", complete_chains, is_legacy=True)
 
 
 def _expressions(words: Sequence[str]) -> Iterator[Expression]:
     """Translate a rule into nftables expressions, the verdict last."""
     verdict: list[Expression] = []
-    for is_other, option, values in _options(words):
+    for negated, option, values in _options(words):
         match option, values:
             case ("-m", _) | ("--comment", _) | ("--reject-with", _) | ("--log-prefix", _) | ("--log-level", _):
                 pass
@@ -55,19 +55,19 @@ def _expressions(words: Sequence[str]) -> Iterator[Expression]:
                 verdict = [_verdict(target, option)]
             case "-i" | "-o", [device]:
                 direction, name = "in" if option == "-i" else "out", device.replace("+", "*")
-                yield from _decoded(nft.match_device(direction, name, not is_other))
+                yield from _decode(nft.match_device(direction, name, not negated))
             case "-s" | "-d", [network]:
                 end = "source" if option == "-s" else "destination"
-                yield from _decoded(nft.match_network(end, *_address_and_mask(network), not is_other))
-            case "-p", [name] if name in PROTOCOLS and not is_other:
-                yield from _decoded(nft.match_protocol(PROTOCOLS[name]))
-            case "--ctstate" | "--state", [names] if not is_other:
+                yield from _decode(nft.match_network(end, *_address_and_mask(network), not negated))
+            case "-p", [name] if name in PROTOCOLS and not negated:
+                yield from _decode(nft.match_protocol(PROTOCOLS[name]))
+            case "--ctstate" | "--state", [names] if not negated:
                 yield _match("state", struct.pack("=I", _bits(STATES, names)))
             case "--dst-type", [names]:
-                yield _match("addrtype", struct.pack("=HHI", 0, _bits(TYPES, names), 2 if is_other else 0))
+                yield _match("addrtype", struct.pack("=HHI", 0, _bits(TYPES, names), 2 if negated else 0))
             case "--mark", [value]:
                 mark, _, mask = value.partition("/")
-                yield _match("mark", struct.pack("=IIB", int(mark, 0), int(mask or "0xffffffff", 0), is_other))
+                yield _match("mark", struct.pack("=IIB", int(mark, 0), int(mask or "0xffffffff", 0), negated))
             case _:
                 yield UNKNOWN
     yield from verdict
@@ -75,15 +75,15 @@ def _expressions(words: Sequence[str]) -> Iterator[Expression]:
 
 def _options(words: Sequence[str]) -> Iterator[tuple[bool, str, list[str]]]:
     """Yield each option: whether ``!`` precedes it, its name and its values."""
-    at = 0
-    while at < len(words):
-        is_other = words[at] == "!"
-        at += is_other
-        end = at + 1
+    index = 0
+    while index < len(words):
+        negated = words[index] == "!"
+        index += negated
+        end = index + 1
         while end < len(words) and words[end] != "!" and not words[end].startswith("-"):
             end += 1
-        yield is_other, words[at], list(words[at + 1 : end])
-        at = end
+        yield negated, words[index], list(words[index + 1 : end])
+        index = end
 
 
 def _verdict(target: str, option: str) -> Expression:
@@ -104,7 +104,7 @@ def _match(name: str, info: bytes) -> Expression:
     return Expression("match", {1: name.encode(), 3: info})
 
 
-def _decoded(encoded: Iterable[bytes]) -> Iterator[Expression]:
+def _decode(encoded: Iterable[bytes]) -> Iterator[Expression]:
     return map(expression, encoded)
 
 
@@ -114,11 +114,11 @@ def _bits(known: dict[str, int], names: str) -> int:
 
 def restore(steps: Sequence[Insert | Delete]) -> str:
     """Return the input with which ``iptables-legacy-restore --noflush`` applies ``steps`` atomically."""
-    gone = [step for step in steps if isinstance(step, Delete)]
-    lines = [f"-D {step.chain} {step.handle}" for step in gone]  # last rule first: deleting renumbers
+    deletions = [step for step in steps if isinstance(step, Delete)]
+    lines = [f"-D {step.chain} {step.handle}" for step in deletions]  # last rule first: deleting renumbers
     for step in steps:
         if isinstance(step, Insert):
-            earlier = sum(1 for each in gone if each.chain == step.chain and each.handle < step.before)
+            earlier = sum(1 for deletion in deletions if deletion.chain == step.chain and deletion.handle < step.before)
             where = f"-I {step.chain} {step.before - earlier}" if step.before else f"-A {step.chain}"
             marked = f'-m mark --mark {MARK:#x}/{MARK:#x} -m comment --comment "{step.comment}"'
             lines.append(f"{where} {marked} -j ACCEPT")

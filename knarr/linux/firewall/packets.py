@@ -59,19 +59,19 @@ class Packet:
 def of_pods(bridge: str, pod: str, uplink: str) -> tuple[Packet, ...]:
     """The packets that must pass for pods on ``bridge``. ``pod`` is the address of one of them; ``uplink`` is the
     device that leads out of the node."""
-    inside = Packet("pods do not reach each other", nft.FORWARD, bridge, bridge, pod, pod)
-    world = WORLD_IPV6 if ":" in pod else WORLD
+    pod_to_pod = Packet("pods cannot reach each other", nft.FORWARD, bridge, bridge, pod, pod)
+    external = WORLD_IPV6 if ":" in pod else WORLD
     return (
-        replace(inside, consequence="pods do not reach the world", outgoing=uplink, destination=world),
-        inside,
-        Packet("published ports do not answer", nft.FORWARD, uplink, bridge, destination=pod, is_translated=True),
-        Packet("the node does not reach its pods", nft.OUTPUT, "", bridge, destination=pod),
-        Packet("pods do not answer the node", nft.INPUT, bridge, source=pod, destination=world, state=ESTABLISHED),
+        replace(pod_to_pod, consequence="pods cannot reach external hosts", outgoing=uplink, destination=external),
+        pod_to_pod,
+        Packet("published ports are unreachable", nft.FORWARD, uplink, bridge, destination=pod, is_translated=True),
+        Packet("the node cannot reach its pods", nft.OUTPUT, "", bridge, destination=pod),
+        Packet("pods cannot reply to the node", nft.INPUT, bridge, source=pod, destination=external, state=ESTABLISHED),
     )
 
 
 def of_services(bridge: str, pod: str, service: str, uplink: str) -> tuple[Packet, ...]:
     """The packets that must reach the processes on the node that serve services; ``service`` is the address of one."""
-    from_pod = Packet("pods do not reach services and the cluster DNS", nft.INPUT, bridge, "", pod, service)
-    consequence = "node ports do not answer others than this machine"
+    from_pod = Packet("pods cannot reach services and the cluster DNS", nft.INPUT, bridge, "", pod, service)
+    consequence = "node ports are unreachable from other hosts"
     return from_pod, Packet(consequence, nft.INPUT, uplink, destination=service, port=NODE_PORT)

@@ -68,20 +68,20 @@ class Obstacle:
 def plan(tables: Iterable[Table], packets: Sequence[Packet], owner: str) -> list[Step]:
     """Return the steps that let all ``packets`` pass, and that delete the rules of ``owner`` that are no longer needed.
 
-    Our rule goes right before the first rule that would drop one of the packets, so what somebody forbids by name stays
-    forbidden. A table that only its owner may change gets no rule of ours: firewalld is asked to trust the bridge
-    instead, and :func:`obstacles` reports what is still dropped.
+    The accept rule goes right before the first rule that would drop one of the packets, so explicit deny rules still
+    apply. A table that only its owner may change gets no rule: firewalld is asked to trust the bridge instead, and
+    :func:`obstacles` reports what is still dropped.
     """
     comment = OURS + owner
     steps: list[Step] = []
     for table, chain in filters(tables):
         others = [rule for rule in chain.rules if not is_ours(rule)]
-        # Check them without the mark: a copy of our rule that somebody saved and restored must not count.
-        asked = [replace(packet, mark=0) for packet in _entering(table, chain, packets)]
-        drops = {packet: first_drop(table, chain, packet, others) for packet in asked}
-        dropped = {packet: place for packet, place in drops.items() if place is not None}
+        # Check them without the mark: a saved and restored copy of the accept rule must not count.
+        unmarked = [replace(packet, mark=0) for packet in _packets_entering(table, chain, packets)]
+        drops = {packet: first_drop(table, chain, packet, others) for packet in unmarked}
+        dropped = {packet: position for packet, position in drops.items() if position is not None}
         if not table.is_owned:
-            steps += _settle(table, chain, others, min(dropped.values(), default=None), comment)
+            steps += _reconcile_chain(table, chain, others, min(dropped.values(), default=None), comment)
         elif table.name == FIREWALLD:
             steps += (Trust(packet.bridge, table.handle) for packet in dropped if packet.bridge)
     return steps
@@ -98,11 +98,11 @@ def withdraw(tables: Iterable[Table], owner: str) -> list[Delete]:
 
 
 def obstacles(tables: Iterable[Table], packets: Sequence[Packet]) -> list[Obstacle]:
-    """Return the chains that still drop any of ``packets``, which are marked. Rules of ours that exist are applied."""
+    """Return the chains that still drop any of the marked ``packets``, taking existing accept rules into account."""
     blocking = (
         Obstacle(packet.consequence, f"chain {chain.name} of {table}", remedy(table, chain, packet))
         for table, chain in filters(tables)
-        for packet in _entering(table, chain, packets)
+        for packet in _packets_entering(table, chain, packets)
         if first_drop(table, chain, packet, chain.rules) is not None
     )
     return list(dict.fromkeys(blocking))
@@ -131,30 +131,34 @@ def filters(tables: Iterable[Table]) -> Iterator[tuple[Table, Chain]]:
 
 
 def is_ours(rule: Rule) -> bool:
-    """Whether the rule belongs to a knarr cluster on this machine."""
+    """Whether the rule belongs to a knarr cluster on this host."""
     return rule.comment.startswith(OURS)
 
 
-def _entering(table: Table, chain: Chain, packets: Iterable[Packet]) -> Iterator[Packet]:
-    return (each for each in packets if each.hook == chain.hook and table.family in (nft.NFPROTO_INET, each.family))
+def _packets_entering(table: Table, chain: Chain, packets: Iterable[Packet]) -> Iterator[Packet]:
+    return (
+        packet for packet in packets if packet.hook == chain.hook and table.family in (nft.NFPROTO_INET, packet.family)
+    )
 
 
-def _settle(
-    table: Table, chain: Chain, others: Sequence[Rule], place: int | None, comment: str
+def _reconcile_chain(
+    table: Table, chain: Chain, others: Sequence[Rule], position: int | None, comment: str
 ) -> Iterator[Insert | Delete]:
-    """Ensure that one rule with ``comment`` exists, before the rule ``others[place]``; none if ``place`` is None."""
-    mine = [rule for rule in chain.rules if rule.comment == comment]
-    if len(mine) == 1 and place == sum(not is_ours(rule) for rule in chain.rules[: chain.rules.index(mine[0])]):
+    """Ensure that one rule with ``comment`` exists, before ``others[position]``; none if ``position`` is None."""
+    own_rules = [rule for rule in chain.rules if rule.comment == comment]
+    if len(own_rules) == 1 and position == sum(
+        not is_ours(rule) for rule in chain.rules[: chain.rules.index(own_rules[0])]
+    ):
         return
-    for rule in reversed(mine):
+    for rule in reversed(own_rules):
         yield Delete(table, chain.name, comment, rule.handle)
-    if place is not None:
-        yield Insert(table, chain.name, comment, others[place].handle if place < len(others) else 0)
+    if position is not None:
+        yield Insert(table, chain.name, comment, others[position].handle if position < len(others) else 0)
 
 
 def foreseen(tables: Iterable[Table], packets: Sequence[Packet]) -> list[Obstacle]:
     """Return the obstacles that will remain for ``packets`` after all steps of :func:`plan`."""
     owned = [table for table in tables if table.is_owned]
-    by_firewalld = [each for each in owned if each.name == FIREWALLD]
-    others = [each for each in owned if each.name != FIREWALLD]
-    return [*obstacles(others, packets), *obstacles(by_firewalld, [each for each in packets if not each.bridge])]
+    by_firewalld = [table for table in owned if table.name == FIREWALLD]
+    others = [table for table in owned if table.name != FIREWALLD]
+    return [*obstacles(others, packets), *obstacles(by_firewalld, [packet for packet in packets if not packet.bridge])]

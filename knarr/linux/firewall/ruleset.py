@@ -75,35 +75,35 @@ Key = tuple[int, str]
 """Family and name of a table."""
 
 
-def tables(answers: Iterable[Message]) -> list[Table]:
+def tables(messages: Iterable[Message]) -> list[Table]:
     """The tables of a dump, without their chains."""
     return [
-        Table(answer.payload[0], text(attributes[1]), is_owned=7 in attributes, handle=number(attributes[4]))
-        for answer in answers
-        if (attributes := parse_attrs(answer.payload[4:]))
+        Table(message.payload[0], text(attributes[1]), is_owned=7 in attributes, handle=number(attributes[4]))
+        for message in messages
+        if (attributes := parse_attrs(message.payload[4:]))
     ]
 
 
-def chains(answers: Iterable[Message]) -> dict[Key, dict[str, Chain]]:
+def chains(messages: Iterable[Message]) -> dict[Key, dict[str, Chain]]:
     """The chains of a dump, without their rules."""
     by_table: dict[Key, dict[str, Chain]] = {}
-    for answer in answers:
-        attributes = parse_attrs(answer.payload[4:])
+    for message in messages:
+        attributes = parse_attrs(message.payload[4:])
         name = text(attributes[3])
         chain = Chain(name)
         if 4 in attributes and text(attributes.get(7, b"")) == "filter":
-            where = parse_attrs(attributes[4])
+            hook = parse_attrs(attributes[4])
             policy = number(attributes[5]) if 5 in attributes else nft.ACCEPT
-            chain = Chain(name, number(where[1]), number(where[2], signed=True), policy)
-        by_table.setdefault((answer.payload[0], text(attributes[1])), {})[name] = chain
+            chain = Chain(name, number(hook[1]), number(hook[2], signed=True), policy)
+        by_table.setdefault((message.payload[0], text(attributes[1])), {})[name] = chain
     return by_table
 
 
-def rules(answers: Iterable[Message]) -> dict[str, list[Rule]]:
+def rules(messages: Iterable[Message]) -> dict[str, list[Rule]]:
     """The rules of one table's dump, by chain."""
     by_chain: dict[str, list[Rule]] = {}
-    for answer in answers:
-        chain, rule = _parse_rule(answer.payload[4:])  # the header changes with every transaction
+    for message in messages:
+        chain, rule = _parse_rule(message.payload[4:])  # the header changes with every transaction
         by_chain.setdefault(chain, []).append(rule)
     return by_chain
 
@@ -112,16 +112,16 @@ def rules(answers: Iterable[Message]) -> dict[str, list[Rule]]:
 def _parse_rule(encoded: bytes) -> tuple[str, Rule]:
     attributes = parse_attrs(encoded)
     steps = tuple(expressions(attributes.get(LISTS, b"")))
-    comment = next((text(each.attributes[3]) for each in steps if is_match(each, "comment")), "")
+    comment = next((text(step.attributes[3]) for step in steps if is_match(step, "comment")), "")
     return text(attributes[2]), Rule(number(attributes[3]), steps, comment or _comment(attributes.get(7, b"")))
 
 
-def expressions(listed: bytes) -> Iterable[Expression]:
+def expressions(encoded: bytes) -> Iterable[Expression]:
     """Decode a list of expressions."""
-    while len(listed) >= 4:
-        length = int.from_bytes(listed[:2], sys.byteorder)
-        yield expression(listed[4:length])
-        listed = listed[(length + 3) & ~3 :]
+    while len(encoded) >= 4:
+        length = int.from_bytes(encoded[:2], sys.byteorder)
+        yield expression(encoded[4:length])
+        encoded = encoded[(length + 3) & ~3 :]
 
 
 def expression(encoded: bytes) -> Expression:

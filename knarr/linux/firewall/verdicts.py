@@ -1,7 +1,7 @@
 """Evaluate a chain for a packet: run its rules as the kernel does, on bytes in registers. Pure.
 
 A match that is not implemented here (sets, limits, most of iptables' matches) counts as not matching. Rules with such
-matches concern particular packets. What drops everybody's packets is a chain's policy, or a rule with few or no
+matches concern particular packets. Traffic as a whole is dropped by a chain's policy, or by a rule with few or no
 matches.
 
 Source: Linux net/netfilter/nft_*.c, xt_conntrack.h, xt_addrtype.h, xt_mark.h.
@@ -21,7 +21,7 @@ DEPTH_MAX = 16
 """How deep the kernel lets jumps nest."""
 
 SILENT = frozenset({"counter", "log", "quota", "objref", "notrack", "dynset"})
-"""Expressions that do not decide about the packet."""
+"""Expressions that do not affect the verdict."""
 SILENT_TARGETS = frozenset({"LOG", "NFLOG", "AUDIT", "MARK", "CONNMARK", "TCPMSS", "ULOG"})
 ENDS = frozenset({"REJECT", "DROP", "TARPIT"})
 COMPARISONS: tuple[Callable[[bytes, bytes], bool], ...] = (
@@ -45,10 +45,10 @@ def first_drop(table: Table, chain: Chain, packet: Packet, rules: Sequence[Rule]
     ``rules`` are the rules of the base chain ``chain`` to check. The result is ``len(rules)`` if the chain's policy
     drops the packet, and None if the packet passes.
     """
-    for place, rule in enumerate(rules):
+    for position, rule in enumerate(rules):
         code = _follow(table, rule, packet, 0)
         if code == nft.DROP:
-            return place
+            return position
         if code == nft.ACCEPT:
             return None
         if code == nft.RETURN:
@@ -102,16 +102,16 @@ def judge(expressions: Iterable[Expression], packet: Packet) -> Verdict | None:
 Attributes = Mapping[int, bytes]
 
 
-def _place(register: bytes) -> int:
+def _register_offset(register: bytes) -> int:
     """Return the offset of a register. There are four of 16 bytes; the same bytes are also sixteen registers of 4."""
-    named = number(register)
-    return 16 * named if named < 8 else 4 * (named - 4)
+    index = number(register)
+    return 16 * index if index < 8 else 4 * (index - 4)
 
 
 def _fill(registers: bytearray, register: bytes, value: bytes) -> None:
-    at = _place(register)
+    offset = _register_offset(register)
     padded = value + bytes(-len(value) % 4)
-    registers[at : at + len(padded)] = padded
+    registers[offset : offset + len(padded)] = padded
 
 
 def _meta(attributes: Attributes, registers: bytearray, packet: Packet) -> None:
@@ -125,7 +125,7 @@ def _meta(attributes: Attributes, registers: bytearray, packet: Packet) -> None:
         15: bytes([packet.family]),
         16: bytes([6]),
     }
-    _fill(registers, attributes[1], _known(known, number(attributes[2])))
+    _fill(registers, attributes[1], _lookup(known, number(attributes[2])))
 
 
 def _ct(attributes: Attributes, registers: bytearray, packet: Packet) -> None:
@@ -133,7 +133,7 @@ def _ct(attributes: Attributes, registers: bytearray, packet: Packet) -> None:
         return
     status = nft.CT_STATUS_DNAT if packet.is_translated else 0
     known = {0: struct.pack("=I", packet.state), 2: struct.pack("=I", status), 3: bytes(4)}
-    _fill(registers, attributes[1], _known(known, number(attributes[2])))
+    _fill(registers, attributes[1], _lookup(known, number(attributes[2])))
 
 
 def _fib(attributes: Attributes, registers: bytearray, packet: Packet) -> None:
@@ -149,13 +149,13 @@ def _payload(attributes: Attributes, registers: bytearray, packet: Packet) -> No
     if 1 not in attributes:
         return
     offset, length = number(attributes[3]), number(attributes[4])
-    content = _known(headers, number(attributes[2]))[offset : offset + length]
+    content = _lookup(headers, number(attributes[2]))[offset : offset + length]
     if len(content) < length:
         raise _NoMatch
     _fill(registers, attributes[1], content)
 
 
-def _known(values: Mapping[int, bytes], key: int) -> bytes:
+def _lookup(values: Mapping[int, bytes], key: int) -> bytes:
     if key not in values:
         raise _NoMatch
     return values[key]
@@ -165,21 +165,21 @@ def _bitwise(attributes: Attributes, registers: bytearray, packet: Packet) -> No
     if 4 not in attributes or 5 not in attributes:
         raise _NoMatch  # a shift
     mask, flip = (parse_attrs(attributes[key])[1] for key in (4, 5))
-    at = _place(attributes[1])
-    value = bytes(a & b ^ c for a, b, c in zip(registers[at:], mask, flip, strict=False))
+    offset = _register_offset(attributes[1])
+    value = bytes(a & b ^ c for a, b, c in zip(registers[offset:], mask, flip, strict=False))
     _fill(registers, attributes[2], value)
 
 
 def _cmp(attributes: Attributes, registers: bytearray, packet: Packet) -> None:
-    wanted = parse_attrs(attributes[3])[1]
-    at = _place(attributes[1])
-    _require(COMPARISONS[number(attributes[2])](bytes(registers[at : at + len(wanted)]), wanted))
+    expected = parse_attrs(attributes[3])[1]
+    offset = _register_offset(attributes[1])
+    _require(COMPARISONS[number(attributes[2])](bytes(registers[offset : offset + len(expected)]), expected))
 
 
 def _range(attributes: Attributes, registers: bytearray, packet: Packet) -> None:
     first, last = (parse_attrs(attributes[key])[1] for key in (3, 4))
-    at = _place(attributes[1])
-    is_inside = first <= bytes(registers[at : at + len(first)]) <= last
+    offset = _register_offset(attributes[1])
+    is_inside = first <= bytes(registers[offset : offset + len(first)]) <= last
     _require(is_inside != bool(number(attributes[2])))
 
 
@@ -204,12 +204,12 @@ STEPS: dict[str, Callable[[Attributes, bytearray, Packet], None]] = {
 
 def _conntrack(info: bytes, packet: Packet) -> bool:
     """The conntrack match, if it tests nothing but the state: ``--ctstate``."""
-    looks_at, inverts, states = struct.unpack_from("=HHH", info, 146)
+    match_flags, inverts, states = struct.unpack_from("=HHH", info, 146)
     by_state, translated = 1, 1 << 7
-    if looks_at != by_state:
+    if match_flags != by_state:
         return False
-    is_one = bool(states & packet.state or (packet.is_translated and states & translated))
-    return is_one != bool(inverts & by_state)
+    matches = bool(states & packet.state or (packet.is_translated and states & translated))
+    return matches != bool(inverts & by_state)
 
 
 def _addrtype(info: bytes, packet: Packet) -> bool:

@@ -70,7 +70,7 @@ def match_network(end: str, address: bytes, mask: bytes, equal: bool = True) -> 
 
 
 def match_local_destination() -> list[bytes]:
-    """``fib daddr type local``: an address of this machine."""
+    """``fib daddr type local``: an address of this host."""
     by_type, of_destination = 3, 1 << 1
     load = _expression("fib", attr(1, be32(R0)), attr(2, be32(by_type)), attr(3, be32(of_destination)))
     return [load, _compare(R0, struct.pack("=I", 2))]
@@ -83,7 +83,7 @@ def match_dnatted() -> list[bytes]:
 
 def match_refusal() -> list[bytes]:
     """``ct status dying tcp flags rst``: this packet refuses a TCP connection. The kernel forgets a connection as soon
-    as its first answer is a reset."""
+    as its first reply is a reset."""
     return [*_match_status(CT_STATUS_DYING), *match_flags(TCP_RST, TCP_RST)]
 
 
@@ -113,7 +113,7 @@ def match_underway() -> list[bytes]:
 
 
 def match_new() -> list[bytes]:
-    """``ct state new``: nobody has answered yet."""
+    """``ct state new``: there has been no reply yet."""
     return _match_state(CT_NEW)
 
 
@@ -166,8 +166,8 @@ def match_ports(first: int, last: int) -> list[bytes]:
 
 def match_address(end: str, name: str, number: int) -> list[bytes]:
     """``ip saddr @NAME`` (end "source") or ``ip daddr @NAME`` ("destination")."""
-    look = _expression("lookup", attr(1, name), attr(2, be32(R0)), attr(4, be32(number)))
-    return [load_ipv4(end, R0), look]
+    lookup_expression = _expression("lookup", attr(1, name), attr(2, be32(R0)), attr(4, be32(number)))
+    return [load_ipv4(end, R0), lookup_expression]
 
 
 def load_ipv4(end: str, register: int) -> bytes:
@@ -186,8 +186,8 @@ def load_port(register: int) -> bytes:
 
 
 def load_asked(register: int) -> list[bytes]:
-    """Load the address, the protocol and the port that the client asked for, before translation, into this register and
-    the next two."""
+    """Load the original destination address, protocol and port, before translation, into this register and the next
+    two."""
     to_server, keys = attr(3, b"\0"), enumerate((20, 10, 12), register)
     return [_expression("ct", attr(1, be32(into)), attr(2, be32(key)), to_server) for into, key in keys]
 
@@ -214,7 +214,7 @@ def match_element(name: str, number: int, register: int, is_in: bool = True) -> 
 
 
 def remember(name: str, number: int, register: int, timeout_s: float, is_counted: bool = False) -> bytes:
-    """Keep the value at ``register`` in a dynamic set for so long from now on. If the set is full, the rule ends."""
+    """Keep the value at ``register`` in a dynamic set for ``timeout_s``. If the set is full, the rule ends."""
     body = [attr(1, name), attr(2, be32(number)), attr(3, be32(1)), attr(4, be32(register))]
     body.append(attr(6, struct.pack("!Q", int(timeout_s * 1000))))
     if is_counted:
@@ -238,7 +238,7 @@ def choose(count: int, register: int, is_random: bool = False) -> bytes:
 
 
 def hash_of(source: int, length: int, count: int, register: int) -> bytes:
-    """``jhash ... mod COUNT seed 0x1``: store a number below ``count`` that the value at ``source`` always gets."""
+    """``jhash ... mod COUNT seed 0x1``: store the hash of the value at ``source``, modulo ``count``."""
     value = (attr(1, be32(source)), attr(3, be32(length)), attr(5, be32(1)))
     return _expression("hash", *value, attr(2, be32(register)), attr(4, be32(count)), attr(7, be32(0)))
 
@@ -252,7 +252,7 @@ def dnat(address: int, port: int) -> bytes:
 
 
 def keep_source() -> list[bytes]:
-    """``snat to ip saddr``: the connection keeps its source, whatever later rules say."""
+    """``snat to ip saddr``: the connection keeps its source address, regardless of later rules."""
     source = 0
     to_itself = _expression("nat", attr(1, be32(source)), attr(2, be32(NFPROTO_IPV4)), attr(3, be32(R0)))
     return [load_ipv4("source", R0), to_itself]
@@ -260,9 +260,9 @@ def keep_source() -> list[bytes]:
 
 def spoil_acknowledgement() -> list[bytes]:
     """``tcp ackseq set 0``"""
-    checksum_of_internet, at = 1, 16
+    checksum_of_internet, checksum_offset = 1, 16
     target = attr(2, be32(2)) + attr(3, be32(8)) + attr(4, be32(4)) + attr(5, be32(R0))
-    checksum = attr(6, be32(checksum_of_internet)) + attr(7, be32(at))
+    checksum = attr(6, be32(checksum_of_internet)) + attr(7, be32(checksum_offset))
     return [load(bytes(4), R0), _expression("payload", target + checksum)]
 
 

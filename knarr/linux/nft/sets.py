@@ -63,21 +63,23 @@ def add_dynamic_set(table: str, name: str, number: int, key: tuple[int, ...], si
     return _add_set(table, name, number, SET_DYNAMIC | SET_TIMEOUT, key, nested(9, attr(1, be32(size))))
 
 
-def _add_set(table: str, name: str, number: int, flags: int, key: tuple[int, ...], more: bytes = b"") -> Request:
+def _add_set(table: str, name: str, number: int, flags: int, key: tuple[int, ...], extra: bytes = b"") -> Request:
     body = attr(1, table) + attr(2, name) + attr(3, be32(flags))
-    body += attr(4, be32(type_of(*key))) + attr(5, be32(4 * len(key))) + more + attr(10, be32(number))
+    body += attr(4, be32(type_of(*key))) + attr(5, be32(4 * len(key))) + extra + attr(10, be32(number))
     return request(NEWSET, NLM_F_CREATE, body, f"add nftables set {name}")
 
 
 def add_values(table: str, name: str, elements: Mapping[bytes, bytes], is_new: bool = True) -> list[Request]:
     """Add entries to a map, or to a set if their values are empty. Without ``is_new`` they may exist."""
-    return _fill(table, name, [_element(*each) for each in elements.items()], is_new)
+    return _fill(table, name, [_element(*item) for item in elements.items()], is_new)
 
 
 def delete_values(table: str, name: str, keys: Iterable[bytes]) -> list[Request]:
     """Delete entries of a map or a set. Fails with ENOENT if one does not exist."""
-    listed = list(keys)
-    return [delete_elements(table, name, listed[at : at + ELEMENTS]) for at in range(0, len(listed), ELEMENTS)]
+    key_list = list(keys)
+    return [
+        delete_elements(table, name, key_list[start : start + ELEMENTS]) for start in range(0, len(key_list), ELEMENTS)
+    ]
 
 
 def dump_elements(table: str, name: str) -> Request:
@@ -86,16 +88,16 @@ def dump_elements(table: str, name: str) -> Request:
     return request(GETSETELEM, NLM_F_DUMP, body, f"list nftables set {name}")
 
 
-def counted(answers: Iterable[Message]) -> Iterator[tuple[bytes, int]]:
-    """Yield the entries of a dumped set, each with the packets that its counter has seen."""
-    for answer in answers:
-        listed = parse_attrs(answer.payload[4:]).get(3, b"")
-        while len(listed) >= 4:
-            length = int.from_bytes(listed[:2], sys.byteorder)
-            entry = parse_attrs(listed[4:length])
+def counted(messages: Iterable[Message]) -> Iterator[tuple[bytes, int]]:
+    """Yield the entries of a dumped set, each with its packet count."""
+    for message in messages:
+        encoded = parse_attrs(message.payload[4:]).get(3, b"")
+        while len(encoded) >= 4:
+            length = int.from_bytes(encoded[:2], sys.byteorder)
+            entry = parse_attrs(encoded[4:length])
             counter_ = parse_attrs(parse_attrs(entry.get(7, b"")).get(2, b""))
             yield parse_attrs(entry[1])[1], int.from_bytes(counter_.get(2, b""))
-            listed = listed[(length + 3) & ~3 :]
+            encoded = encoded[(length + 3) & ~3 :]
 
 
 def add_elements(table: str, name: str, elements: dict[bytes, bytes], what: str) -> Request:
@@ -105,28 +107,28 @@ def add_elements(table: str, name: str, elements: dict[bytes, bytes], what: str)
 
 def add_verdicts(table: str, name: str, chains: dict[bytes, str]) -> list[Request]:
     """Add entries to a verdict map: each key of ``chains`` jumps to its chain."""
-    listed = [
+    elements = [
         nested(1, nested(1, attr(1, key)), nested(2, verdict_value(JUMP, chain))) for key, chain in chains.items()
     ]
-    return _fill(table, name, listed)
+    return _fill(table, name, elements)
 
 
 def add_ranges(table: str, name: str, ranges: Iterable[tuple[int, int]]) -> list[Request]:
     """Add sorted, disjoint address ranges to a set, each as its first and last address."""
-    listed = []
+    elements = []
     for first, last in ranges:
         start = nested(1, nested(1, attr(1, be32(first))))
         # The kernel takes the end of a range as an element of its own: the first address after the range.
         end = nested(1, nested(1, attr(1, be32(last + 1))), attr(3, be32(END_OF_RANGE))) if last < ADDRESS_MAX else b""
-        listed.append(start + end)
-    return _fill(table, name, listed)
+        elements.append(start + end)
+    return _fill(table, name, elements)
 
 
-def _fill(table: str, name: str, listed: list[bytes], is_new: bool = True) -> list[Request]:
+def _fill(table: str, name: str, elements: list[bytes], is_new: bool = True) -> list[Request]:
     """Split elements over several messages, because an attribute is limited to 64 KiB."""
     head, what = attr(1, table) + attr(2, name), f"fill nftables set {name}"
     flags = NLM_F_CREATE | (NLM_F_EXCL if is_new else 0)
-    parts = (listed[at : at + ELEMENTS] for at in range(0, len(listed), ELEMENTS))
+    parts = (elements[start : start + ELEMENTS] for start in range(0, len(elements), ELEMENTS))
     return [request(NEWSETELEM, flags, head + nested(3, *part), what) for part in parts]
 
 
@@ -136,7 +138,7 @@ def delete_elements(table: str, name: str, keys: Iterable[bytes]) -> Request:
 
 
 def _elements(table: str, name: str, elements: dict[bytes, bytes]) -> bytes:
-    return attr(1, table) + attr(2, name) + nested(3, *(_element(*each) for each in elements.items()))
+    return attr(1, table) + attr(2, name) + nested(3, *(_element(*item) for item in elements.items()))
 
 
 def _element(key: bytes, data: bytes) -> bytes:

@@ -39,7 +39,7 @@ def request(
     tolerated: frozenset[int] = frozenset(),
     family: int = NFPROTO_INET,
 ) -> Request:
-    """One message of the subsystem. ``what`` names it in an error. A ``tolerated`` errno is no error."""
+    """Build one nftables message. ``what`` describes it in errors. Errnos in ``tolerated`` count as success."""
     header = struct.pack("=BBH", family, 0, 0)
     return Request(SUBSYSTEM << 8 | message, flags, header + body, what, tolerated)
 
@@ -50,11 +50,11 @@ def transaction(requests: Iterable[Request]) -> list[Request]:
     Only the last request asks for an acknowledgement: more than a few hundred would not fit into the socket's buffer.
     The kernel reports errors of all requests.
     """
-    *most, last = requests
+    *leading, last = requests
     frame = struct.pack("!BBH", 0, 0, SUBSYSTEM)
     begin = Request(BATCH_BEGIN, 0, frame, "begin an nftables transaction", acknowledged=False)
     end = Request(BATCH_END, 0, frame, "end an nftables transaction", acknowledged=False)
-    return [begin, *(replace(request, acknowledged=False) for request in most), last, end]
+    return [begin, *(replace(request, acknowledged=False) for request in leading), last, end]
 
 
 def add_table(name: str, family: int = NFPROTO_INET, is_temporary: bool = False) -> Request:
@@ -76,8 +76,8 @@ def get_table(name: str) -> Request:
 
 def add_base_chain(table: str, name: str, kind: str, hook: int, priority: int, family: int = NFPROTO_INET) -> Request:
     """Create a base chain, which the kernel enters at ``hook``; ``kind`` is ``nat`` or ``filter``."""
-    where = nested(4, attr(1, be32(hook)), attr(2, be32(priority)))
-    body = attr(1, table) + attr(3, name) + where + attr(7, kind)
+    hook_attr = nested(4, attr(1, be32(hook)), attr(2, be32(priority)))
+    body = attr(1, table) + attr(3, name) + hook_attr + attr(7, kind)
     return request(NEWCHAIN, NLM_F_CREATE, body, f"add nftables chain {name}", family=family)
 
 
@@ -88,16 +88,16 @@ def add_chain(table: str, name: str) -> Request:
 
 def add_rule(table: str, chain: str, *expressions: bytes) -> Request:
     """Append a rule."""
-    listed = nested(4, *(attr(1 | 0x8000, expression) for expression in expressions))
-    return request(NEWRULE, NLM_F_CREATE | 0x800, attr(1, table) + attr(2, chain) + listed, f"add a rule to {chain}")
+    encoded = nested(4, *(attr(1 | 0x8000, expression) for expression in expressions))
+    return request(NEWRULE, NLM_F_CREATE | 0x800, attr(1, table) + attr(2, chain) + encoded, f"add a rule to {chain}")
 
 
 def insert_rule(
     family: int, table: str, chain: str, expressions: Iterable[bytes], userdata: bytes = b"", before: int = 0
 ) -> Request:
     """Add a rule to a chain of any family: before the rule with the handle ``before``, or at the end if that is 0."""
-    listed = nested(4, *(attr(1 | 0x8000, expression) for expression in expressions))
-    body = attr(1, table) + attr(2, chain) + listed
+    encoded = nested(4, *(attr(1 | 0x8000, expression) for expression in expressions))
+    body = attr(1, table) + attr(2, chain) + encoded
     body += attr(6, struct.pack("!Q", before)) if before else b""
     body += attr(7, userdata) if userdata else b""
     flags = NLM_F_CREATE | (0 if before else NLM_F_APPEND)

@@ -1,4 +1,4 @@
-"""Numbers of the kernel's interface, and values as registers and attributes hold them. Pure."""
+"""Constants of the nftables interface, and encoders for register and attribute values. Pure."""
 
 import socket
 import struct
@@ -58,5 +58,5 @@ def protocol(number: int) -> bytes:
 
 
 def verdict_value(code: int, chain: str = "") -> bytes:
-    """Encode what a rule or an entry of a verdict map decides."""
+    """Encode the verdict of a rule or of a verdict map entry."""
     return nested(2, attr(1, be32(code)), attr(2, chain) if chain else b"")

@@ -16,12 +16,12 @@ if TYPE_CHECKING:
     from knarr.rpc.http2.outgoing import Broken, OutgoingStream, open_stream
     from knarr.rpc.http2.server import Server
 
-_PLACES = {
-    **dict.fromkeys(("Call", "Pieces", "Refused", "UnaryCall", "prompt"), "call"),
+_LAZY_MODULES = {
     **dict.fromkeys(("Broken", "OutgoingStream", "open_stream"), "outgoing"),
     "Channel": "channel",
     "Server": "server",
 }
+"""The submodule of each exported name that is not defined in ``call``."""
 
 __all__ = [
     "Broken",
@@ -38,9 +38,9 @@ __all__ = [
 
 
 def __getattr__(name: str) -> "Any":
-    if name not in _PLACES:
+    if name not in __all__:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
     from importlib import import_module
 
-    value = globals()[name] = getattr(import_module(f"{__name__}.{_PLACES[name]}"), name)
+    value = globals()[name] = getattr(import_module(f"{__name__}.{_LAZY_MODULES.get(name, 'call')}"), name)
     return value

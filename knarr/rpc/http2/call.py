@@ -44,7 +44,7 @@ F = TypeVar("F", bound=Callable[..., Any])
 
 
 def prompt(attempt: Callable[[Any, Any, bytes, "UnaryCall"], bool]) -> Callable[[F], F]:
-    """Mark a unary handler that ``attempt(servicer, request, encoded, call)`` can often replace. It must not block.
+    """Give a unary handler a non-blocking fast path, ``attempt(servicer, request, encoded, call)``.
 
     ``encoded`` is the request as it was received. ``attempt`` returns whether it takes over the call, which it or other
     code then ends with ``reply`` or ``finish``. Otherwise the handler runs, as a task. For 64 clients of the store the
@@ -117,9 +117,9 @@ class Call(Stream, ABC):
             self.finish(grpc.StatusCode.UNIMPLEMENTED, "grpc: compressed messages are not supported; send identity")
             return None
         size = int.from_bytes(buffer[1:5], "big")
-        most = self.connection.server.receive_bytes_max
-        if size > most:
-            text = f"grpc: received message larger than max ({size} vs. {most})"
+        limit = self.connection.server.receive_bytes_max
+        if size > limit:
+            text = f"grpc: received message larger than max ({size} vs. {limit})"
             self.finish(grpc.StatusCode.RESOURCE_EXHAUSTED, text)
             return None
         return size if len(buffer) >= _PREFIX_BYTES + size else None
@@ -262,7 +262,7 @@ class UnaryCall(Call):
             self.run(self._answer, behaviour, request)
 
     def _attempt(self, behaviour: Any, request: Any, encoded: bytes) -> bool:
-        """See ``prompt``."""
+        """Try the handler's fast path. See ``fast_path``."""
         attempt = getattr(behaviour, "attempt", None)
         try:
             return attempt is not None and attempt(behaviour.__self__, request, encoded, self)

@@ -1,6 +1,6 @@
-"""The client's connection for many calls at once: requests out, and the answers of each call in (RFC 9113).
+"""The client side of a connection that multiplexes many calls: sends requests and receives responses (RFC 9113).
 
-What a server can make us keep in memory is bounded by the size of its messages: the caller trusts it.
+Memory use is bounded only by the size of the server's messages: the client trusts the server.
 """
 
 import asyncio
@@ -17,34 +17,34 @@ from knarr.rpc.http2.replies import Reply, status_of
 from knarr.rpc.http2.writing import DATA_HEAD, Writer
 
 WINDOW_BYTES = 1 << 30
-"""How much the server may send before we grant more, for each call and for all."""
+"""The flow-control window for each call and for the connection."""
 _PING = b"alive?\0\0"
 LOST = "the connection was lost"
 
 
 class Caller(asyncio.Protocol, Events):
-    """One connection to a server. A server that is silent during a call gets a PING, and is given up without answer."""
+    """One connection to a server. A server that is silent during a call is pinged, and dropped if it stays silent."""
 
     def __init__(self, silence_s: float, patience_s: float, ends_at_goodbye: bool = False) -> None:
-        """``ends_at_goodbye``: a server that stops ends the running calls, too."""
+        """With ``ends_at_goodbye``, a GOAWAY from the server also ends the running calls."""
         self._loop = asyncio.get_running_loop()
-        self._silence_s, self._patience_s = silence_s, patience_s
-        self._ends_at_goodbye = ends_at_goodbye
+        self._ping_interval_s, self._ping_timeout_s = silence_s, patience_s
+        self._ends_at_goaway = ends_at_goodbye
         self._transport: Any = None
         self._decoder = hpack.Decoder(max_header_list_size=frames.HEADER_LIST_BYTES_MAX)
         self._writer = Writer(self, is_client=True)
         self._replies: dict[int, Reply] = self._writer.streams
-        self._heard_at = self._loop.time()
+        self._last_received_at = self._loop.time()
         self._timer: asyncio.TimerHandle | None = None
         self.is_open = True
-        """Whether it takes new calls."""
+        """Whether the connection accepts new calls."""
 
     # -- calls ---------------------------------------------------------------------------------------------------
 
     @property
     def quiet_s(self) -> float:
-        """For how long the server has said nothing."""
-        return self._loop.time() - self._heard_at
+        """The time since the last data from the server."""
+        return self._loop.time() - self._last_received_at
 
     def start(self, head: bytes, message: bytes | None, timeout_s: float | None) -> Reply:
         """Begin a call with an encoded header block. With a ``message``, that is the whole request."""
@@ -77,7 +77,7 @@ class Caller(asyncio.Protocol, Events):
             self._writer.queue(reply, [message])
 
     async def drained(self, reply: Reply) -> None:
-        """Wait until nothing of the call waits to be sent: else a fast writer would fill the memory."""
+        """Wait until the call's send queue is empty, so that a fast writer cannot exhaust memory."""
         await self._writer.drained(reply)
 
     def flush(self) -> None:
@@ -85,9 +85,9 @@ class Caller(asyncio.Protocol, Events):
         self._writer.flush()
 
     def leave(self, reply: Reply) -> None:
-        """Give up a call, unless it has ended."""
+        """Cancel a call, unless it has ended."""
         if reply.status is None:
-            self._drop(reply, grpc.StatusCode.CANCELLED, "the call was given up")
+            self._drop(reply, grpc.StatusCode.CANCELLED, "the call was cancelled")
 
     def _expire(self, reply: Reply) -> None:
         self._drop(reply, grpc.StatusCode.DEADLINE_EXCEEDED, "Deadline Exceeded")
@@ -96,7 +96,7 @@ class Caller(asyncio.Protocol, Events):
         if self._replies.pop(reply.id, None) is not None:
             self._writer.send(frames.reset(reply.id, ErrorCode.CANCEL))
         reply.end(code, text)
-        self._tidy()
+        self._close_if_idle()
 
     def close(self) -> None:
         """End all calls, and the connection."""
@@ -110,7 +110,7 @@ class Caller(asyncio.Protocol, Events):
         """See asyncio.Protocol."""
         self._transport = self._writer.transport = transport
         self._writer.begin({frames.SETTINGS_INITIAL_WINDOW_SIZE: WINDOW_BYTES}, WINDOW_BYTES)
-        self._timer = self._loop.call_later(self._silence_s, self._ask)
+        self._timer = self._loop.call_later(self._ping_interval_s, self._keepalive)
 
     def connection_lost(self, exc: Exception | None) -> None:
         """See asyncio.Protocol."""
@@ -136,11 +136,11 @@ class Caller(asyncio.Protocol, Events):
 
     def data_received(self, data: bytes) -> None:
         """See asyncio.Protocol."""
-        self._heard_at = self._loop.time()
+        self._last_received_at = self._loop.time()
         try:
             self._writer.receive(data)
         except (ConnectionFault, hpack.HPACKError) as err:
-            self._give_up(f"the server does not speak HTTP/2: {err}")
+            self._abort(f"the server does not speak HTTP/2: {err}")
 
     # -- core.Events ---------------------------------------------------------------------------------------------
 
@@ -148,7 +148,7 @@ class Caller(asyncio.Protocol, Events):
         """See Events."""
         stream.take(data)
         if ends:
-            return self._finish(stream, grpc.StatusCode.INTERNAL, "the server has ended the call without a status")
+            return self._finish(stream, grpc.StatusCode.INTERNAL, "the server ended the call without a status")
         if stream.received > WINDOW_BYTES // 4:
             self._writer.credit(stream)
         if stream.messages:
@@ -157,8 +157,8 @@ class Caller(asyncio.Protocol, Events):
     def on_reset(self, stream: Reply, code: int) -> None:
         """See Events."""
         stream.unprocessed = code == ErrorCode.REFUSED_STREAM
-        stream.end(grpc.StatusCode.UNAVAILABLE, f"the server has reset the call (HTTP/2 error {code})")
-        self._tidy()
+        stream.end(grpc.StatusCode.UNAVAILABLE, f"the server reset the call (HTTP/2 error {code})")
+        self._close_if_idle()
 
     def on_drained(self, stream: Reply) -> None:
         """See Events."""
@@ -167,16 +167,16 @@ class Caller(asyncio.Protocol, Events):
     def on_goaway(self, last: int, text: str) -> None:
         """See Events."""
         self.is_open = False
-        last = 0 if self._ends_at_goodbye else last
+        last = 0 if self._ends_at_goaway else last
         for stream in [stream for stream in self._replies if stream > last]:
             reply = self._replies.pop(stream)
             reply.unprocessed = True
-            reply.end(grpc.StatusCode.UNAVAILABLE, f"the server goes away: {text}" if text else "the server goes away")
-        self._tidy()
+            reply.end(grpc.StatusCode.UNAVAILABLE, f"received GOAWAY: {text}" if text else "received GOAWAY")
+        self._close_if_idle()
 
     def on_headers(self, reply: Reply | None, block: bytes, ends: bool) -> None:
         """See Events."""
-        if block == headers.TRAILERS_OK:  # most calls of our own server end so; it leaves HPACK's table as it is
+        if block == headers.TRAILERS_OK:  # the usual trailers from knarr's server; they do not change HPACK's table
             if reply is not None and ends:
                 reply.is_from_server = True
                 self._finish(reply, grpc.StatusCode.OK, "")
@@ -189,32 +189,32 @@ class Caller(asyncio.Protocol, Events):
     def _finish(self, reply: Reply, code: grpc.StatusCode, text: str, metadata: Any = ()) -> None:
         del self._replies[reply.id]
         reply.end(code, text, metadata)
-        self._tidy()
+        self._close_if_idle()
 
-    def _tidy(self) -> None:
-        """After the end of a call: close a connection that is no longer of use."""
+    def _close_if_idle(self) -> None:
+        """After a call ends, close the connection if it is no longer needed."""
         self._writer.wake_writers()
         if not self.is_open and not self._replies:
             self._writer.flush()
             self._transport.close()
 
-    def _ask(self) -> None:
+    def _keepalive(self) -> None:
         """Send a PING if the server has been silent for an interval in which it had calls."""
-        silence_s = self._loop.time() - self._heard_at
-        if silence_s < self._silence_s or not self._replies:
-            wait_s = self._silence_s - silence_s if silence_s < self._silence_s else self._silence_s
-            self._timer = self._loop.call_later(wait_s, self._ask)
+        silence_s = self._loop.time() - self._last_received_at
+        if silence_s < self._ping_interval_s or not self._replies:
+            wait_s = self._ping_interval_s - silence_s if silence_s < self._ping_interval_s else self._ping_interval_s
+            self._timer = self._loop.call_later(wait_s, self._keepalive)
             return
         self._writer.send(frames.frame(frames.PING, 0, 0, _PING))
-        self._timer = self._loop.call_later(self._patience_s, self._judge, self._heard_at)
+        self._timer = self._loop.call_later(self._ping_timeout_s, self._on_ping_timeout, self._last_received_at)
 
-    def _judge(self, heard_at: float) -> None:
-        if self._heard_at != heard_at:
-            self._ask()
+    def _on_ping_timeout(self, received_at: float) -> None:
+        if self._last_received_at != received_at:
+            self._keepalive()
         else:
-            self._give_up(f"{LOST}: the server is silent")
+            self._abort(f"{LOST}: keepalive timed out")
 
-    def _give_up(self, text: str) -> None:
+    def _abort(self, text: str) -> None:
         for reply in self._replies.values():
             reply.end(grpc.StatusCode.UNAVAILABLE, text)
         self.close()

@@ -1,8 +1,8 @@
 """A gRPC client for asyncio, with the part of ``grpc.aio.Channel``'s interface that our clients use.
 
-grpcio hands each call between its threads and Python, which takes several times the processor time of the call itself.
-This client is for programs that make many calls to one server on the same machine: the API server to its store, the
-scheduler and the controllers to the API server.
+grpcio passes each call between its threads and Python, which takes several times the CPU time of the call itself. This
+client is for programs that make many calls to one server on the same host: the API server to its store, the scheduler
+and the controllers to the API server.
 """
 
 import asyncio
@@ -13,27 +13,27 @@ from typing import Any, Self
 
 import grpc
 
-from knarr.rpc.calls import NOT_CONNECTED, target_of
 from knarr.rpc.http2 import headers
 from knarr.rpc.http2.caller import Caller, connect
 from knarr.rpc.http2.replies import Reply
+from knarr.rpc.targets import NOT_CONNECTED, target_of
 from knarr.rpc.tls import TLS, Reloading
 
 Metadata = Iterable[tuple[str, str | bytes]]
 
 CONNECT_S = 20.0
-"""How long connecting may take, TLS included. If the server is gone, the kernel says so at once; if it is slow, each
-further attempt would make it slower."""
+"""The connection timeout, TLS included. If the server is down, the kernel reports that immediately; if it is slow, each
+retry would make it slower."""
 SILENCE_S, PATIENCE_S = 30.0, 10.0
-"""After which silence a server gets a PING, and how long it may take to answer, seconds."""
+"""The idle time after which a server is pinged, and the timeout for its response, in seconds."""
 RETRY_S = 0.1
 TRIES = 3
-"""How often a call is sent that the server has certainly not seen."""
+"""The maximum number of attempts for a call that the server has definitely not processed."""
 QUIET_S, TURNS = 0.05, 3
-"""After which silence a call lets the event loop turn first. The connection may have ended, and a write on it would be
-lost without anybody knowing."""
+"""After this idle time, a call first yields to the event loop this many times. The connection may have been closed, and
+a write to it would be lost silently."""
 HEADS_MAX = 256
-"""How many header blocks are remembered: a program makes the same few calls again and again."""
+"""The number of cached header blocks: a program repeats the same few calls."""
 
 
 class Channel:
@@ -104,7 +104,7 @@ class Channel:
     # -- for calls -----------------------------------------------------------------------------------------------
 
     def head(self, method: str, timeout_s: float | None, metadata: Metadata | None) -> bytes:
-        """The encoded headers of a call. The server's limit is in whole seconds: so the same headers come again."""
+        """Return the encoded headers of a call. The timeout is rounded up to seconds, so that headers repeat."""
         limit_s = 0 if timeout_s is None else max(1, math.ceil(timeout_s))
         key = method, limit_s, *(metadata or ())
         block = self._heads.get(key)
@@ -121,39 +121,39 @@ class Channel:
     async def start(
         self, head: bytes, message: bytes | None, timeout_s: float | None, waits: bool
     ) -> tuple[Caller, Reply]:
-        """Begin a call. Raises AioRpcError without a connection; ``waits``: only after the timeout."""
+        """Start a call. Raises AioRpcError without a connection; with ``waits``, only after the timeout."""
         caller = self._caller
         if caller is not None and caller.quiet_s > QUIET_S:
             for _ in range(TURNS):
                 await asyncio.sleep(0)
         if caller is None or not caller.is_open:
-            caller = await self._connected(timeout_s, waits)
+            caller = await self._get_connection(timeout_s, waits)
         return caller, caller.start(head, message, timeout_s)
 
-    async def _connected(self, timeout_s: float | None, waits: bool) -> Caller:
-        """The connection, which all calls open together."""
+    async def _get_connection(self, timeout_s: float | None, waits: bool) -> Caller:
+        """Return the connection. Concurrent calls share one connection attempt."""
         loop = asyncio.get_running_loop()
-        end = None if timeout_s is None else loop.time() + timeout_s
+        deadline = None if timeout_s is None else loop.time() + timeout_s
         while True:
             if self._is_closed:
                 raise grpc.aio.UsageError("Channel is closed.")
             if self._connecting is None:
                 self._connecting = loop.create_task(self._connect(), name="connect")
-                self._connecting.add_done_callback(self._settle)
+                self._connecting.add_done_callback(self._on_connect_done)
             try:
-                async with asyncio.timeout_at(end):
+                async with asyncio.timeout_at(deadline):
                     return await asyncio.shield(self._connecting)
             except TimeoutError:
-                raise _error(grpc.StatusCode.DEADLINE_EXCEEDED, f"{self._target} does not answer") from None
+                raise _error(grpc.StatusCode.DEADLINE_EXCEEDED, f"{self._target} is not responding") from None
             except ConnectionError as err:
                 if not waits:
                     raise _error(grpc.StatusCode.UNAVAILABLE, f"{NOT_CONNECTED}; last error: {err}") from err
             await asyncio.sleep(RETRY_S)
 
-    def _settle(self, done: "asyncio.Task[Caller]") -> None:
+    def _on_connect_done(self, task: "asyncio.Task[Caller]") -> None:
         self._connecting = None
-        if not done.cancelled() and done.exception() is None:
-            self._caller = done.result()
+        if not task.cancelled() and task.exception() is None:
+            self._caller = task.result()
 
     async def _connect(self) -> Caller:
         """Connect. Raises ConnectionError."""
@@ -161,9 +161,9 @@ class Channel:
             async with asyncio.timeout(CONNECT_S):
                 return await connect(self._target, self._tls.current() if self._tls else None, SILENCE_S, PATIENCE_S)
         except OSError as err:
-            # asyncio's own text names the address once more
+            # asyncio's own message repeats the address
             cause = os.strerror(err.errno) if isinstance(err, ConnectionError) and err.errno else str(err)
-            raise ConnectionError(f"{self._target}: {cause or 'it does not answer'}") from err
+            raise ConnectionError(f"{self._target}: {cause or 'connection timed out'}") from err
 
 
 class Stream:
@@ -196,7 +196,7 @@ class Stream:
         await caller.drained(reply)
 
     async def done_writing(self) -> None:
-        """Say that no more requests follow."""
+        """Signal that no more requests follow."""
         caller, reply = await self._begin()
         caller.send(reply, None)
 
@@ -216,7 +216,7 @@ class Stream:
             yield response
 
     def cancel(self) -> bool:
-        """Give up the call."""
+        """Cancel the call."""
         self._is_cancelled = True
         if self._begun is not None:
             caller, reply = self._begun
@@ -226,7 +226,7 @@ class Stream:
     async def _begin(self) -> tuple[Caller, Reply]:
         if self._begun is None:
             if self._is_cancelled:
-                raise _error(grpc.StatusCode.CANCELLED, "the call was given up")
+                raise _error(grpc.StatusCode.CANCELLED, "the call was cancelled")
             self._begun = await self._channel.start(self._head, self._message, *self._limits)
         return self._begun
 

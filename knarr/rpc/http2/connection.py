@@ -1,6 +1,6 @@
-"""The server's end of a client's HTTP/2 connection (RFC 9113): what the transport and the server ask of it.
+"""The server side of an HTTP/2 connection (RFC 9113): its interface to the transport and the server.
 
-``receiving.py`` has what the client asks with its frames, ``sending.py`` what calls ask. Everything runs on the event
+``receiving.py`` handles the client's frames, and ``sending.py`` sends the responses. Everything runs on the event
 loop, in the callback that receives the bytes. While a client does not read our responses, we do not read its requests.
 """
 
@@ -44,7 +44,7 @@ class Connection(asyncio.Protocol):
         self._transport: Any = None
         self._tasks: set[asyncio.Task[None]] = set()
         self._held = 0
-        self._heard_at = self.loop.time()
+        self._last_received_at = self.loop.time()
         self._timer: asyncio.TimerHandle | None = None
 
     # -- asyncio.Protocol ----------------------------------------------------------------------------------------
@@ -54,10 +54,10 @@ class Connection(asyncio.Protocol):
         self._transport = self.sender.transport = transport
         self.server.connections.add(self)
         self.peer = _peer(transport.get_extra_info("peername"))
-        secure = transport.get_extra_info("ssl_object")
-        if secure is not None:
-            self.auth_context = _auth_context(secure)
-        self._timer = self.loop.call_later(PREFACE_TIMEOUT_S, self._greeting_missed)
+        ssl_object = transport.get_extra_info("ssl_object")
+        if ssl_object is not None:
+            self.auth_context = _auth_context(ssl_object)
+        self._timer = self.loop.call_later(PREFACE_TIMEOUT_S, self._on_preface_timeout)
         settings = {
             frames.SETTINGS_MAX_CONCURRENT_STREAMS: STREAMS_MAX,
             frames.SETTINGS_INITIAL_WINDOW_SIZE: self.server.stream_window_bytes,
@@ -94,13 +94,13 @@ class Connection(asyncio.Protocol):
         """See asyncio.Protocol."""
         if self.sender.is_closed:
             return
-        self._heard_at, was_greeted = self.loop.time(), self.sender.is_greeted
+        self._last_received_at, was_greeted = self.loop.time(), self.sender.is_greeted
         try:
             self.sender.receive(data)
             if not was_greeted and self.sender.is_greeted and not self.sender.is_closed:
-                self._watch_silence()
-        except ConnectionFault as fault:
-            self._give_up(fault)
+                self._schedule_keepalive()
+        except ConnectionFault as err:
+            self._close_with_error(err)
 
     def eof_received(self) -> bool:
         """See asyncio.Protocol: close the connection. A client that has closed its side does not wait for responses."""
@@ -162,36 +162,38 @@ class Connection(asyncio.Protocol):
             self._timer.cancel()
         self._timer = self.loop.call_later(CLOSE_TIMEOUT_S, self._transport.abort)  # a client may never read the rest
 
-    def _give_up(self, fault: ConnectionFault) -> None:
-        log.info("connection refused", extra={"peer": self.peer, "cause": str(fault)})
+    def _close_with_error(self, err: ConnectionFault) -> None:
+        log.info("connection refused", extra={"peer": self.peer, "cause": str(err)})
         if self.sender.is_greeted:
-            self.sender.send(frames.goaway(self.sender.last_stream, fault.code, str(fault)))
+            self.sender.send(frames.goaway(self.sender.last_stream, err.code, str(err)))
         self._close_soon()
 
-    def _greeting_missed(self) -> None:
+    def _on_preface_timeout(self) -> None:
         self._timer = None
         if not self.sender.is_greeted:
             self._transport.abort()
 
-    def _watch_silence(self) -> None:
+    def _schedule_keepalive(self) -> None:
         if self._timer is not None:
             self._timer.cancel()
-        self._timer = self.loop.call_later(self.server.keepalive_interval_s, self._ask)
+        self._timer = self.loop.call_later(self.server.keepalive_interval_s, self._keepalive)
 
-    def _ask(self) -> None:
+    def _keepalive(self) -> None:
         """Send a PING if the client has been silent for an interval."""
-        silence_s = self.loop.time() - self._heard_at
+        silence_s = self.loop.time() - self._last_received_at
         if silence_s < self.server.keepalive_interval_s:
-            self._timer = self.loop.call_later(self.server.keepalive_interval_s - silence_s, self._ask)
+            self._timer = self.loop.call_later(self.server.keepalive_interval_s - silence_s, self._keepalive)
             return
         self.sender.send(frames.frame(frames.PING, 0, 0, b"alive?\0\0"))
-        self._timer = self.loop.call_later(self.server.keepalive_timeout_s, self._answer_missed, self._heard_at)
+        self._timer = self.loop.call_later(
+            self.server.keepalive_timeout_s, self._on_ping_timeout, self._last_received_at
+        )
 
-    def _answer_missed(self, heard_at: float) -> None:
-        if self._heard_at == heard_at:
+    def _on_ping_timeout(self, received_at: float) -> None:
+        if self._last_received_at == received_at:
             self._transport.abort()
         else:
-            self._watch_silence()
+            self._schedule_keepalive()
 
 
 def _peer(address: Any) -> str:
@@ -202,12 +204,12 @@ def _peer(address: Any) -> str:
     return f"ipv4:{host}:{port}" if len(address) == 2 else f"ipv6:[{host}]:{port}"
 
 
-def _auth_context(secure: Any) -> dict[str, list[bytes]]:
+def _auth_context(ssl_object: Any) -> dict[str, list[bytes]]:
     """Return what TLS knows about the client, under grpcio's names."""
     context = {"transport_security_type": [b"ssl"]}
-    certificate = secure.getpeercert(binary_form=True)
+    certificate = ssl_object.getpeercert(binary_form=True)
     if certificate:
-        subject = secure.getpeercert().get("subject", ())
+        subject = ssl_object.getpeercert().get("subject", ())
         names = [value for part in subject for name, value in part if name == "commonName"]
         context["x509_common_name"] = [name.encode() for name in names]
         context["x509_pem_cert"] = [ssl.DER_cert_to_PEM_cert(certificate).encode()]

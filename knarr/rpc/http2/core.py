@@ -1,8 +1,8 @@
 """One end of an HTTP/2 connection without I/O: bytes in, events out, and frames to send (RFC 9113 §4 to §6).
 
-The gRPC server, both gRPC clients and the ingress use it. It checks frames against the states of their streams, answers
-those about the connection, and sends within the windows. It leaves header blocks encoded. Short commands load it, so it
-imports nothing that takes long.
+The gRPC server, both gRPC clients and the ingress use it. It checks frames against the states of their streams, handles
+connection-level frames, and applies flow control. It leaves header blocks encoded. Short-lived commands load it, so it
+avoids slow imports.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ FAULTS: dict[tuple[int, str], tuple[type[ConnectionFault | StreamFault], int]] =
     (frames.HEADERS, HALF_CLOSED): (ConnectionFault, ErrorCode.STREAM_CLOSED),  # its block would not be decoded
     (frames.DATA, HALF_CLOSED): (StreamFault, ErrorCode.STREAM_CLOSED),
 }
-"""The frames that a state does not allow (§5.1). Those of a CLOSED stream are dropped: they may be under way."""
+"""The frames that a state does not allow (§5.1). Those of a CLOSED stream are dropped: they may have been in flight."""
 
 
 class Stream:
@@ -62,16 +62,16 @@ class Events:
         """The client has opened a stream with a header block."""
 
     def on_headers(self, stream: Any, block: bytes, ends: bool) -> None:
-        """A further header block. ``stream`` is None if it is closed; HPACK's table may need the block all the same."""
+        """A further header block. ``stream`` is None if it is closed; HPACK's table may still need the block."""
 
     def on_data(self, stream: Any, data: bytes, ends: bool) -> None:
         """A part of a body, which may be empty."""
 
     def on_reset(self, stream: Any, code: int) -> None:
-        """A stream has ended before its time, and is no longer in ``Core.streams``."""
+        """A stream was reset, and is no longer in ``Core.streams``."""
 
     def on_goaway(self, last: int, text: str) -> None:
-        """The peer opens or takes no more streams. A server has not looked at those above ``last``."""
+        """The peer opens or accepts no more streams. A server has not processed those above ``last``."""
 
     def on_drained(self, stream: Any) -> None:
         """The queue of a stream is empty again."""
@@ -90,12 +90,12 @@ class Core:
         """The newest stream that the client has opened."""
         self.out: list[bytes | memoryview] = []
         self.window = self.initial_window = self.granted_bytes = WINDOW_DEFAULT
-        """Bytes that we may send on the connection, and on a new stream; all that the peer has ever allowed."""
+        """The send windows of the connection and of a new stream; the total credit that the peer has granted."""
         self.streams_max = WINDOW_MAX
-        """How many streams the peer takes at once."""
+        """The maximum number of concurrent streams that the peer accepts."""
         self.received_bytes = self._credited_bytes = 0
         self.is_greeted, self.is_configured = is_client, False
-        """Whether the client's preface has come, and the peer's first SETTINGS."""
+        """Whether the client's preface has arrived, and the peer's first SETTINGS."""
         self.is_paused = self.is_closed = False
         """The owner sets these: while the peer does not read, and when no more frames are to be handled."""
         self._own_window = self._own_stream_window = WINDOW_DEFAULT
@@ -127,7 +127,7 @@ class Core:
         return self.last_stream
 
     def fits(self, stream: Stream, size: int) -> bool:
-        """Whether a frame with so many bytes may be sent now. If so, they are taken from the windows."""
+        """Whether a frame of ``size`` bytes may be sent now. If so, the size is deducted from the windows."""
         if stream.pending or self.is_paused or size > FRAME_BYTES_MAX or size > self.window or size > stream.window:
             return False
         self.window -= size
@@ -137,7 +137,7 @@ class Core:
     def write(self, stream: Stream, pieces: Iterable[bytes]) -> None:
         """Send parts of a body after those that wait, as soon as the windows allow."""
         if stream.pending is None:
-            from collections import deque  # short commands seldom get here
+            from collections import deque  # short-lived commands rarely need it
 
             stream.pending = deque()
         for piece in filter(None, pieces):
@@ -153,7 +153,7 @@ class Core:
             self._events.on_sent(stream)
 
     def credit(self, stream: Stream) -> None:
-        """Let the peer send as much again as it has sent on a stream."""
+        """Send a WINDOW_UPDATE for the bytes received on a stream."""
         self.send(frames.window_update(stream.id, stream.received))
         stream.received = 0
 
@@ -161,13 +161,13 @@ class Core:
         """Send as much of the stream's queue as the windows allow."""
         if not (pending := stream.pending):
             return
-        left = TURN_BYTES_MAX
+        budget = TURN_BYTES_MAX
         while pending:
             data = pending[0]
             size = min(self.window, stream.window, FRAME_BYTES_MAX, len(data))
             if size <= 0 or self.is_paused:
                 return
-            if left <= 0:
+            if budget <= 0:
                 return self.send_later()
             self.send(frames.HEAD.pack(size >> 8, size & 0xFF, frames.DATA, 0, stream.id))
             if size == len(data):
@@ -179,7 +179,7 @@ class Core:
             self.window -= size
             stream.window -= size
             stream.pending_bytes -= size
-            left -= size
+            budget -= size
         if stream.ending is not None:
             self.end(stream, stream.ending)
         self._events.on_drained(stream)
@@ -195,44 +195,44 @@ class Core:
         """Handle the frames that are complete with ``data``. Raises ConnectionFault."""
         if self._rest:
             data = self._rest + data
-        at, end, unpack = 0, len(data), frames.HEAD.unpack_from
+        offset, end, unpack = 0, len(data), frames.HEAD.unpack_from
         if not self.is_greeted:
             if not data.startswith(frames.PREFACE[:end]):
                 raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, "this port speaks HTTP/2")
             if end < len(frames.PREFACE):
                 self._rest = data
                 return
-            self.is_greeted, at = True, len(frames.PREFACE)
-        while end - at >= 9 and not self.is_closed:
-            upper, lower, kind, flags, id = unpack(data, at)
-            start, id = at + 9, id & WINDOW_MAX
+            self.is_greeted, offset = True, len(frames.PREFACE)
+        while end - offset >= 9 and not self.is_closed:
+            upper, lower, kind, flags, id = unpack(data, offset)
+            start, id = offset + 9, id & WINDOW_MAX
             stop = start + (upper << 8 | lower)
             if stop - start > FRAME_BYTES_MAX:
                 raise ConnectionFault(ErrorCode.FRAME_SIZE_ERROR, "a frame is larger than allowed")
             if stop > end:
                 break
-            at = stop
+            offset = stop
             if not self.is_configured and (kind not in (frames.SETTINGS, frames.GOAWAY) or flags & frames.ACK):
-                raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, "SETTINGS comes first")
+                raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, "the first frame must be SETTINGS")
             if self._block is not None and (kind != frames.CONTINUATION or id != self._block[0]):
                 raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, "a header block was interrupted")
             try:
                 if kind < len(_HANDLERS):  # unknown types are ignored (§5.5)
                     _HANDLERS[kind](self, flags, id, data[start:stop])
-            except StreamFault as fault:
-                self.send(frames.reset(id, fault.code))
+            except StreamFault as err:
+                self.send(frames.reset(id, err.code))
                 if (stream := self.streams.pop(id, None)) is not None:
-                    self._events.on_reset(stream, fault.code)
-        self._rest = data[at:]
+                    self._events.on_reset(stream, err.code)
+        self._rest = data[offset:]
 
     def _stream_for(self, kind: int, id: int) -> Any:
-        """The stream of a frame; None if it is closed. Raises a fault of ``FAULTS``."""
+        """Return the stream of a frame; None if it is closed. Raises an error from ``STATE_ERRORS``."""
         if (stream := self.streams.get(id)) is not None:
             state = HALF_CLOSED if stream.has_ended else OPEN
         else:
             state = CLOSED if id & 1 and id <= self.last_stream else IDLE
-        if state is not OPEN and (fault := FAULTS.get((kind, state))):
-            raise fault[0](fault[1], f"{frames.NAMES[kind]} on a stream that is {state}")
+        if state is not OPEN and (error := FAULTS.get((kind, state))):
+            raise error[0](error[1], f"{frames.NAMES[kind]} on a stream that is {state}")
         return stream
 
     def _on_data(self, flags: int, id: int, payload: bytes) -> None:
@@ -244,7 +244,7 @@ class Core:
             return
         stream.received += len(payload)
         if stream.received > self._own_stream_window:
-            raise StreamFault(ErrorCode.FLOW_CONTROL_ERROR, "more than there was credit for")
+            raise StreamFault(ErrorCode.FLOW_CONTROL_ERROR, "flow-control window exceeded")
         ends = stream.has_ended = bool(flags & frames.END_STREAM)
         self._events.on_data(stream, frames.unpadded(flags, payload) if flags & frames.PADDED else payload, ends)
 
@@ -264,7 +264,7 @@ class Core:
 
     def _on_continuation(self, flags: int, id: int, payload: bytes) -> None:
         if self._block is None:
-            raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, "CONTINUATION of nothing")
+            raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, "CONTINUATION without HEADERS")
         _, first_flags, block, count = self._block
         block += payload
         if len(block) > frames.HEADER_LIST_BYTES_MAX or count >= CONTINUATIONS_MAX:
@@ -281,7 +281,7 @@ class Core:
         owner.window += credit
         if not credit or owner.window > WINDOW_MAX:
             code = ErrorCode.FLOW_CONTROL_ERROR if credit else ErrorCode.PROTOCOL_ERROR
-            raise (StreamFault if id else ConnectionFault)(code, "bad credit")
+            raise (StreamFault if id else ConnectionFault)(code, "invalid window increment")
         if id:
             return self.pump(self.streams[id])
         self.granted_bytes += credit
@@ -295,9 +295,9 @@ class Core:
             if name == frames.SETTINGS_MAX_CONCURRENT_STREAMS:
                 self.streams_max = value
             elif name == frames.SETTINGS_INITIAL_WINDOW_SIZE:  # it changes the windows of open streams, too
-                more, self.initial_window = value - self.initial_window, value
+                delta, self.initial_window = value - self.initial_window, value
                 for stream in self.streams.values():
-                    stream.window += more
+                    stream.window += delta
                     if stream.window > WINDOW_MAX:
                         raise ConnectionFault(ErrorCode.FLOW_CONTROL_ERROR, "a window grew too large")
         self.is_configured = True
@@ -328,19 +328,19 @@ class Core:
     def _on_priority(self, flags: int, id: int, payload: bytes) -> None:
         _expect(frames.PRIORITY, id > 0, True)
         if len(payload) != 5:
-            raise StreamFault(ErrorCode.FRAME_SIZE_ERROR, "PRIORITY has 5 bytes")
+            raise StreamFault(ErrorCode.FRAME_SIZE_ERROR, "PRIORITY must have 5 bytes")
         if int.from_bytes(payload[:4]) & WINDOW_MAX == id:
             raise StreamFault(ErrorCode.PROTOCOL_ERROR, "a stream cannot depend on itself")
 
     def _on_push(self, flags: int, id: int, payload: bytes) -> None:
-        raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, "nobody may push")
+        raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, "server push is disabled")
 
 
-def _expect(kind: int, has_its_stream: bool, has_its_size: bool) -> None:
+def _expect(kind: int, is_valid_stream: bool, is_valid_size: bool) -> None:
     """Raise ConnectionFault for a frame on the wrong stream, or of the wrong size."""
-    if not has_its_stream:
+    if not is_valid_stream:
         raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, f"{frames.NAMES[kind]} on the wrong stream")
-    if not has_its_size:
+    if not is_valid_size:
         raise ConnectionFault(ErrorCode.FRAME_SIZE_ERROR, f"{frames.NAMES[kind]} of the wrong size")
 
 

@@ -22,7 +22,7 @@ SETTINGS_MAX_FRAME_SIZE = 5
 SETTINGS_MAX_HEADER_LIST_SIZE = 6
 
 FRAME_BYTES_MAX = 16_384
-"""The largest payload of a frame that every endpoint must take; we neither send nor allow larger ones."""
+"""The largest frame payload that every endpoint must accept; larger ones are neither sent nor allowed."""
 HEADER_LIST_BYTES_MAX = 64 * 1024
 
 WINDOW_DEFAULT = 65_535
@@ -36,7 +36,7 @@ _SETTING = Struct(">HI")
 
 
 class ErrorCode:
-    """Why a stream or a connection ends (RFC 9113 §7). No enumeration: short commands do not load ``enum``."""
+    """Error codes of streams and connections (RFC 9113 §7). Not an enum: short commands do not load ``enum``."""
 
     NO_ERROR = 0
     PROTOCOL_ERROR = 1
@@ -51,7 +51,7 @@ class ErrorCode:
 
 
 class ConnectionFault(Exception):
-    """The peer broke the protocol so that the connection cannot go on. Ends with GOAWAY."""
+    """A connection error: the peer violated the protocol. The connection ends with GOAWAY."""
 
     def __init__(self, code: int, text: str) -> None:
         super().__init__(text)
@@ -59,7 +59,7 @@ class ConnectionFault(Exception):
 
 
 class StreamFault(Exception):
-    """The peer broke the protocol on one stream. Ends with RST_STREAM; the connection goes on."""
+    """A stream error: the peer violated the protocol on one stream. It ends with RST_STREAM; others continue."""
 
     def __init__(self, code: int, text: str) -> None:
         super().__init__(text)
@@ -90,11 +90,11 @@ def settings_frame(values: dict[int, int]) -> bytes:
 def parse_settings(payload: bytes) -> list[tuple[int, int]]:
     """The settings in a payload, in order (§6.5). Raises ConnectionFault for a bad length or value."""
     if len(payload) % 6:
-        raise ConnectionFault(ErrorCode.FRAME_SIZE_ERROR, "SETTINGS is no multiple of 6 bytes")
+        raise ConnectionFault(ErrorCode.FRAME_SIZE_ERROR, "SETTINGS is not a multiple of 6 bytes")
     settings = list(_SETTING.iter_unpack(payload))
     for name, value in settings:
         if name == SETTINGS_ENABLE_PUSH and value > 1:
-            raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, "ENABLE_PUSH is 0 or 1")
+            raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, "ENABLE_PUSH must be 0 or 1")
         if name == SETTINGS_INITIAL_WINDOW_SIZE and value > WINDOW_MAX:
             raise ConnectionFault(ErrorCode.FLOW_CONTROL_ERROR, "INITIAL_WINDOW_SIZE is too large")
         if name == SETTINGS_MAX_FRAME_SIZE and not FRAME_BYTES_MAX <= value <= 2**24 - 1:
@@ -110,7 +110,7 @@ def window_update(stream: int, credit: int) -> bytes:
 def parse_window_update(payload: bytes) -> int:
     """Return the window increment (§6.9). The caller must reject 0. Raises ConnectionFault for a bad length."""
     if len(payload) != 4:
-        raise ConnectionFault(ErrorCode.FRAME_SIZE_ERROR, "WINDOW_UPDATE has 4 bytes")
+        raise ConnectionFault(ErrorCode.FRAME_SIZE_ERROR, "WINDOW_UPDATE must have 4 bytes")
     return _U32.unpack(payload)[0] & WINDOW_MAX
 
 
@@ -129,7 +129,7 @@ def unpadded(flags: int, payload: bytes) -> bytes:
     if not flags & PADDED:
         return payload
     if not payload or payload[0] >= len(payload):
-        raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, "more padding than frame")
+        raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, "the padding is longer than the frame")
     return payload[1 : len(payload) - payload[0]]
 
 

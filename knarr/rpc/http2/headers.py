@@ -12,7 +12,7 @@ import hpack
 
 from knarr.rpc.http2.frames import HEADER_LIST_BYTES_MAX, ConnectionFault, ErrorCode, StreamFault
 
-_REMEMBERED_BLOCKS_MAX = 64
+_CACHED_BLOCKS_MAX = 64
 _UNITS_S = {"H": 3600.0, "M": 60.0, "S": 1.0, "m": 1e-3, "u": 1e-6, "n": 1e-9}
 _CONNECTION_HEADERS = {b"connection", b"keep-alive", b"proxy-connection", b"transfer-encoding", b"upgrade"}
 _PSEUDO = {b":method", b":scheme", b":path", b":authority"}
@@ -29,14 +29,14 @@ class Head(NamedTuple):
     metadata: tuple[tuple[str, str], ...]
     timeout_s: float | None
     http_status: int
-    """200, or the error status to answer with, because this is not a gRPC request."""
+    """200, or the error status to respond with, because this is not a gRPC request."""
 
 
 class BlockReader(Generic[Meaning]):
     """Reads the header blocks of one connection, in order."""
 
     def __init__(self, interpret: Callable[[list[tuple[bytes, bytes]]], Meaning]) -> None:
-        """``interpret`` makes of the fields of a block what ``read`` returns. It may raise StreamFault."""
+        """``interpret`` converts the fields of a block to the result of ``read``. It may raise StreamFault."""
         self._interpret = interpret
         self._decoder = hpack.Decoder(max_header_list_size=HEADER_LIST_BYTES_MAX)
         self.known: dict[bytes, Meaning] = {}
@@ -57,7 +57,7 @@ class BlockReader(Generic[Meaning]):
             self.known.clear()
             return self._interpret(fields)
         head = self._interpret(fields)
-        if len(self.known) < _REMEMBERED_BLOCKS_MAX:
+        if len(self.known) < _CACHED_BLOCKS_MAX:
             self.known[block] = head
         return head
 
@@ -96,7 +96,7 @@ def _head(fields: list[tuple[bytes, bytes]]) -> Head:
             _check_field(name, value)
             regular.append((name, value))
         elif regular or name in pseudo or name not in _PSEUDO:
-            raise StreamFault(ErrorCode.PROTOCOL_ERROR, "a pseudo-header is unknown, repeated or late")
+            raise StreamFault(ErrorCode.PROTOCOL_ERROR, "a pseudo-header is unknown, repeated or out of order")
         else:
             pseudo[name] = value
     if not pseudo.get(b":path") or b":method" not in pseudo or b":scheme" not in pseudo:
@@ -114,7 +114,7 @@ def _check_field(name: bytes, value: bytes) -> None:
     if not name or name != name.lower() or name in _CONNECTION_HEADERS:
         raise StreamFault(ErrorCode.PROTOCOL_ERROR, "a header name that HTTP/2 forbids")
     if name == b"te" and value != b"trailers":
-        raise StreamFault(ErrorCode.PROTOCOL_ERROR, "te is 'trailers' or absent")
+        raise StreamFault(ErrorCode.PROTOCOL_ERROR, "te must be 'trailers' or absent")
 
 
 def _http_status(method: bytes, content_type: bytes) -> int:
@@ -144,10 +144,10 @@ _STATUS_NAME = 8
 
 def _integer(value: int, bits: int, first: int) -> bytes:
     """Encode an integer with a prefix of ``bits`` (RFC 7541 §5.1). ``first`` contains the flags before the prefix."""
-    most = (1 << bits) - 1
-    if value < most:
+    prefix_max = (1 << bits) - 1
+    if value < prefix_max:
         return bytes((first | value,))
-    out, rest = bytearray((first | most,)), value - most
+    out, rest = bytearray((first | prefix_max,)), value - prefix_max
     while rest > 0x7F:
         out.append(rest & 0x7F | 0x80)
         rest >>= 7

@@ -1,4 +1,4 @@
-"""The interfaces that the parts of a connection use of each other, and of the server."""
+"""The interfaces between the parts of a server connection, and to the server."""
 
 import asyncio
 from collections.abc import Coroutine, Mapping

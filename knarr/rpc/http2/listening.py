@@ -17,7 +17,7 @@ class Listener(NamedTuple):
 
     @property
     def port(self) -> int:
-        """The TCP port; 1 for a unix socket, as grpcio has it."""
+        """The TCP port; 1 for a unix socket, as in grpcio."""
         return 1 if self.path else int(self.socket.getsockname()[1])
 
     def unlink(self) -> None:
@@ -39,36 +39,36 @@ def listeners(address: str) -> list[Listener]:
 
 
 def _tcp(family: socket.AddressFamily, name: Any) -> Listener:
-    bound = socket.socket(family, socket.SOCK_STREAM)
+    sock = socket.socket(family, socket.SOCK_STREAM)
     try:
-        bound.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         if family == socket.AF_INET6:
-            bound.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
-        return Listener(_listen(bound, name))
+            sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
+        return Listener(_listen(sock, name))
     except OSError:
-        bound.close()
+        sock.close()
         raise
 
 
 def _unix(path: Path) -> Listener:
     _remove_stale(path)
-    bound = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
+    sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
     try:
-        return Listener(_listen(bound, str(path)), path, path.stat().st_ino)
+        return Listener(_listen(sock, str(path)), path, path.stat().st_ino)
     except OSError:
-        bound.close()
+        sock.close()
         raise
 
 
-def _listen(bound: socket.socket, name: Any) -> socket.socket:
-    bound.bind(name)
-    bound.listen(BACKLOG)
-    bound.setblocking(False)
-    return bound
+def _listen(sock: socket.socket, name: Any) -> socket.socket:
+    sock.bind(name)
+    sock.listen(BACKLOG)
+    sock.setblocking(False)
+    return sock
 
 
 def _remove_stale(path: Path) -> None:
-    """Remove the socket file of a killed server. Keep it if a server still answers or it is not a socket."""
+    """Remove the socket file of a killed server. Keep it if a server is still listening or it is not a socket."""
     with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as probe:
         probe.setblocking(False)
         try:

@@ -1,6 +1,6 @@
-"""The effects of a client's frames: they start, feed and end calls.
+"""Handle a client's frames, which start, feed and end calls.
 
-What a client can make us keep in memory is bounded: streams, headers, and bytes of unfinished messages.
+The memory that a client can consume is bounded: streams, headers, and bytes of unfinished messages are limited.
 """
 
 import grpc
@@ -43,7 +43,7 @@ class Receiver(Events):
         if stream is None:
             raise ConnectionFault(ErrorCode.STREAM_CLOSED, "HEADERS on a closed stream")
         if not ends:
-            raise StreamFault(ErrorCode.PROTOCOL_ERROR, "trailers end a stream")
+            raise StreamFault(ErrorCode.PROTOCOL_ERROR, "trailers must end the stream")
         stream.end()
 
     def on_data(self, stream: Call, data: bytes, ends: bool) -> None:

@@ -1,4 +1,4 @@
-"""The answer of one call, on the client's side: its messages, and the status at its end."""
+"""The client-side response of one call: its messages and its final status."""
 
 import asyncio
 from binascii import Error as NotBase64
@@ -13,11 +13,11 @@ Status = tuple[grpc.StatusCode, str, tuple[tuple[str, str | bytes], ...]]
 """Code, text, and metadata."""
 
 _PROTOCOL = {b":status", b"content-type", b"grpc-status", b"grpc-message"}
-"""Fields of an answer that are no metadata of the server's."""
+"""Response fields that are not server metadata."""
 
 
 class Reply(Stream):
-    """The answer of one call, as far as it has come. ``status`` is set at its end: code, text, trailing metadata."""
+    """The response of one call so far. ``status`` is set when it ends: code, text, trailing metadata."""
 
     __slots__ = ("_news", "is_from_server", "messages", "partial", "status", "timer", "unprocessed")
 
@@ -27,9 +27,9 @@ class Reply(Stream):
         self.partial = bytearray()
         self.status: Status | None = None
         self.is_from_server = False
-        """Whether the status is the server's, not ours."""
+        """Whether the status was sent by the server, not generated locally."""
         self.unprocessed = False
-        """Whether the server has certainly not seen the call."""
+        """Whether the server has definitely not processed the call."""
         self.timer: asyncio.TimerHandle | None = None
         self._news: asyncio.Future[None] | None = None
 
@@ -61,7 +61,7 @@ class Reply(Stream):
         await self._news
 
     def wake(self) -> None:
-        """Wake who waits for a message or the end."""
+        """Wake the task that waits for a message or the end."""
         if self._news is not None and not self._news.done():
             self._news.set_result(None)
 
@@ -74,18 +74,18 @@ class Reply(Stream):
             self.wake()
 
     def take(self, data: bytes) -> None:
-        """Take over bytes of messages, which may come in parts."""
+        """Add received bytes of messages, which may arrive in parts."""
         if not self.partial and len(data) == 5 + int.from_bytes(data[1:5], "big") and not data[0]:
             self.messages.append(data[5:])
             return
-        held = self.partial
-        held += data
-        while len(held) >= 5 and len(held) >= (stop := 5 + int.from_bytes(held[1:5], "big")):
-            if held[0]:
-                self.end(grpc.StatusCode.INTERNAL, "the server compresses messages, which nobody has asked for")
+        buffer = self.partial
+        buffer += data
+        while len(buffer) >= 5 and len(buffer) >= (stop := 5 + int.from_bytes(buffer[1:5], "big")):
+            if buffer[0]:
+                self.end(grpc.StatusCode.INTERNAL, "the server sent a compressed message, which was not requested")
                 return
-            self.messages.append(bytes(held[5:stop]))
-            del held[:stop]
+            self.messages.append(bytes(buffer[5:stop]))
+            del buffer[:stop]
 
 
 def status_of(fields: list[tuple[bytes, bytes]]) -> Status:
@@ -94,17 +94,19 @@ def status_of(fields: list[tuple[bytes, bytes]]) -> Status:
     number = by_name.get(b"grpc-status", b"")
     if not number.isdigit():
         http = by_name.get(b":status", b"?").decode("latin-1")
-        return grpc.StatusCode.UNAVAILABLE, f"the server has answered with HTTP status {http}, not with gRPC", ()
-    code = next((each for each in grpc.StatusCode if each.value[0] == int(number)), grpc.StatusCode.UNKNOWN)
-    own = [(name.decode("latin-1"), value) for name, value in fields if name not in _PROTOCOL]
-    metadata = tuple((name, _value(name, value)) for name, value in own)
+        return grpc.StatusCode.UNAVAILABLE, f"the server responded with HTTP status {http}, not with gRPC", ()
+    code = next(
+        (candidate for candidate in grpc.StatusCode if candidate.value[0] == int(number)), grpc.StatusCode.UNKNOWN
+    )
+    custom = [(name.decode("latin-1"), value) for name, value in fields if name not in _PROTOCOL]
+    metadata = tuple((name, _value(name, value)) for name, value in custom)
     return code, unquote(by_name.get(b"grpc-message", b"").decode("latin-1")), metadata
 
 
 def _value(name: str, value: bytes) -> str | bytes:
     if not name.endswith("-bin"):
         return value.decode("latin-1")
-    from base64 import b64decode  # here: only errors have such metadata
+    from base64 import b64decode  # imported lazily: only errors have such metadata
 
     try:
         return b64decode(value + b"=" * (-len(value) % 4))

@@ -95,7 +95,7 @@ class Server:
     def find(self, head: Head) -> Any:
         """Return the handler of a method, or None."""
         details = _Details(head.path, head.metadata)
-        handler = next((each for generic in self._generic if (each := generic.service(details))), None)
+        handler = next((match for generic in self._generic if (match := generic.service(details))), None)
         if handler is not None:
             self.handlers_by_path[head.path] = handler
         return handler
@@ -116,10 +116,10 @@ class Server:
 
     def traffic(self) -> tuple[int, int]:
         """Return the bytes of messages received and sent."""
-        each = [(self.received_bytes, self.sent_bytes), *(connection.traffic() for connection in self.connections)]
-        return sum(received for received, _ in each), sum(sent for _, sent in each)
+        totals = [(self.received_bytes, self.sent_bytes), *(connection.traffic() for connection in self.connections)]
+        return sum(received for received, _ in totals), sum(sent for _, sent in totals)
 
-    # -- inside --------------------------------------------------------------------------------------------------
+    # -- internal ------------------------------------------------------------------------------------------------
 
     async def _until_closed(self, timeout_s: float) -> None:
         if self.connections:
@@ -137,5 +137,5 @@ class Server:
             raise RuntimeError(f"cannot bind {address}: {err}") from err
         if context is not None:
             context.set_alpn_protocols(list(self.application_protocols))
-        self._bound += [(each, context) for each in sockets]
+        self._bound += [(listener, context) for listener in sockets]
         return sockets[0].port

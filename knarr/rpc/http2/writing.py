@@ -1,4 +1,4 @@
-"""The core on a transport of asyncio, and gRPC's messages on its streams.
+"""The HTTP/2 core on an asyncio transport, with gRPC's message framing.
 
 Frames are collected, and written once per iteration of the event loop.
 """
@@ -82,7 +82,7 @@ class Writer(Core):
             await drained
 
     def wake_writers(self) -> None:
-        """Resume those who wait in ``drained``."""
+        """Resume the tasks that wait in ``drained``."""
         waiting, self._drained = self._drained, []
         for future in waiting:
             if not future.done():

@@ -159,7 +159,7 @@ class Spdy:
 
     @staticmethod
     def ping(number: int) -> bytes:
-        """A ping, or its answer."""
+        """Encode a ping, or the reply to one."""
         return _control(PING, struct.pack("!I", number))
 
     @staticmethod

@@ -27,7 +27,7 @@ class Pair:
     port: int
     streams: dict[str, int] = field(default_factory=dict)  # "data" and "error" to stream number
     inbox: asyncio.Queue[bytes] = field(default_factory=lambda: asyncio.Queue(INBOX_CHUNKS))
-    closed: bool = False  # nobody reads the inbox any more
+    closed: bool = False  # the inbox is no longer read
 
 
 class SpdyForwarder:
@@ -35,7 +35,7 @@ class SpdyForwarder:
 
     def __init__(self, link: SpdyLink, carry: Carry) -> None:
         self._link = link
-        self._carry = carry
+        self._forward_connection = carry
         self._pairs: dict[str, Pair] = {}
         self._by_stream: dict[int, Pair] = {}
         self._running: set[asyncio.Task[None]] = set()
@@ -85,7 +85,7 @@ class SpdyForwarder:
         data, error = pair.streams["data"], pair.streams["error"]
         failure = ""
         try:
-            await self._carry(
+            await self._forward_connection(
                 pair.port, pair.inbox.get, lambda chunk: self._link.send(self._link.codec.data(data, chunk))
             )
         except OSError as err:

@@ -55,7 +55,7 @@ class SpdyLink:
         self._events: deque[Event] = deque()
 
     async def next_event(self) -> Event | None:
-        """Return the peer's next event; None when it has closed. Answers pings itself. Raises ConnectionError."""
+        """Return the peer's next event; None when it has closed. Replies to pings. Raises ConnectionError."""
         while True:
             while not self._events:
                 data = await self._stream.read()
@@ -66,7 +66,7 @@ class SpdyLink:
             event = self._events.popleft()
             if not isinstance(event, Pinged):
                 return event
-            with suppress(ConnectionError):  # a peer that has left may have sent more
+            with suppress(ConnectionError):  # a disconnected peer may have sent more data
                 await self.send(self.codec.ping(event.number))
 
     async def send(self, frames: bytes) -> None:

@@ -1,4 +1,4 @@
-"""The client's side of a SPDY connection: asks an HTTP server for the upgrade."""
+"""The client handshake of a SPDY connection: requests the upgrade from an HTTP server."""
 
 import asyncio
 import ssl
@@ -10,7 +10,7 @@ from knarr.streams.spdy.link import SpdyLink
 from knarr.streams.transport import SocketStream
 
 ANSWER_BYTES = 64 << 10
-"""How much of a refusal's text is read."""
+"""How much of an error response's body is read."""
 ANSWER_S = 5.0
 
 
@@ -24,21 +24,21 @@ class Refused(Exception):
 
 @asynccontextmanager
 async def connect(url: str, protocols: Sequence[str], tls: ssl.SSLContext | None = None) -> AsyncIterator[SpdyLink]:
-    """Open a SPDY connection to an ``http:`` URL, or with ``tls`` to an ``https:`` URL, for the length of the block.
+    """Open a SPDY connection to an ``http:`` URL, or with ``tls`` to an ``https:`` URL, for the duration of the block.
 
     Raises Refused, OSError.
     """
-    place = urlsplit(url)
-    secure = place.scheme == "https"
+    parts = urlsplit(url)
+    secure = parts.scheme == "https"
     reader, writer = await asyncio.open_connection(
-        place.hostname, place.port or (443 if secure else 80), ssl=tls if secure else None
+        parts.hostname, parts.port or (443 if secure else 80), ssl=tls if secure else None
     )
     try:
-        path = (place.path or "/") + (f"?{place.query}" if place.query else "")
-        wanted = "".join(f"X-Stream-Protocol-Version: {name}\r\n" for name in protocols)
+        path = (parts.path or "/") + (f"?{parts.query}" if parts.query else "")
+        protocol_headers = "".join(f"X-Stream-Protocol-Version: {name}\r\n" for name in protocols)
         writer.write(
-            f"POST {path} HTTP/1.1\r\nHost: {place.netloc}\r\nContent-Length: 0\r\n"
-            f"Connection: Upgrade\r\nUpgrade: SPDY/3.1\r\n{wanted}\r\n".encode()
+            f"POST {path} HTTP/1.1\r\nHost: {parts.netloc}\r\nContent-Length: 0\r\n"
+            f"Connection: Upgrade\r\nUpgrade: SPDY/3.1\r\n{protocol_headers}\r\n".encode()
         )
         await _expect_upgrade(reader)
         yield SpdyLink(SocketStream(reader, writer))
@@ -50,14 +50,14 @@ async def _expect_upgrade(reader: asyncio.StreamReader) -> None:
     try:
         head = (await reader.readuntil(b"\r\n\r\n")).decode("latin-1")
     except (asyncio.IncompleteReadError, asyncio.LimitOverrunError) as err:
-        raise ConnectionResetError("the server does not answer in HTTP/1.1") from err
+        raise ConnectionResetError("the server did not send an HTTP/1.1 response") from err
     _, code, reason = (head.partition("\r\n")[0] + "  ").split(" ", 2)
     if code != "101":
         raise Refused(int(code) if code.isdecimal() else 500, await _text(reader, head) or reason.strip())
 
 
 async def _text(reader: asyncio.StreamReader, head: str) -> str:
-    """The text of a refusal."""
+    """Read the body of an error response."""
     fields = {name.strip().lower(): value.strip() for name, _, value in (x.partition(":") for x in head.split("\r\n"))}
     length = fields.get("content-length", "")
     if not length.isdecimal():

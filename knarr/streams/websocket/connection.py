@@ -128,7 +128,7 @@ class WebSocket:
                 self.send_close()
                 return None
             if opcode == PING:
-                with suppress(Broken):  # a peer that has left may have sent more
+                with suppress(Broken):  # a disconnected peer may have sent more data
                     await self._send_frame(PONG, payload)
             elif opcode in (TEXT, BINARY, CONTINUATION):
                 self._parts += payload

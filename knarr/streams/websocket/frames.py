@@ -1,4 +1,4 @@
-"""The frames of a WebSocket. Pure, but for the random mask of a client's frames.
+"""WebSocket frames. Pure, except for the random mask of a client's frames.
 
 Source: RFC 6455, section 5.
 """

@@ -37,20 +37,20 @@ async def connect(
 
     Raises Refused, Broken.
     """
-    place = urlsplit(url)
-    secure = place.scheme == "https"
+    parts = urlsplit(url)
+    secure = parts.scheme == "https"
     try:
         reader, writer = await asyncio.open_connection(
-            place.hostname,
-            place.port or (443 if secure else 80),
+            parts.hostname,
+            parts.port or (443 if secure else 80),
             ssl=tls if secure else None,
             server_hostname=server_name if secure else None,
         )
     except OSError as err:
         raise Broken(os.strerror(err.errno) if err.errno and err.errno > 0 else str(err)) from err
     try:
-        path = (place.path or "/") + (f"?{place.query}" if place.query else "")
-        protocol = await _shake_hands(reader, writer, place.netloc, path, protocols)
+        path = (parts.path or "/") + (f"?{parts.query}" if parts.query else "")
+        protocol = await _handshake(reader, writer, parts.netloc, path, protocols)
         socket = WebSocket(reader, writer, protocol, is_client=True)
         try:
             yield socket
@@ -60,7 +60,7 @@ async def connect(
         writer.close()
 
 
-async def _shake_hands(
+async def _handshake(
     reader: asyncio.StreamReader, writer: asyncio.StreamWriter, host: str, path: str, protocols: Sequence[str]
 ) -> str:
     """Do the opening handshake; returns the subprotocol that the server selected. Raises Refused, Broken."""
@@ -75,12 +75,12 @@ async def _shake_hands(
     try:
         status, *lines = (await reader.readuntil(b"\r\n\r\n")).decode("latin-1").split("\r\n")
     except (asyncio.IncompleteReadError, asyncio.LimitOverrunError, ConnectionError) as err:
-        raise Broken("no whole answer") from err
+        raise Broken("incomplete handshake response") from err
     fields = {name.strip().lower(): value.strip() for name, _, value in (line.partition(":") for line in lines)}
     if not status.startswith("HTTP/1.1 101"):
         raise Refused(status.partition(" ")[2])
     if fields.get("sec-websocket-accept") != _accept(key):
-        raise Refused("its answer is to another request")
+        raise Refused("Sec-WebSocket-Accept does not match the request")
     return fields.get("sec-websocket-protocol", "")
 
 

@@ -7,8 +7,8 @@ from typing import Any
 import grpc
 import pytest
 
-from knarr.rpc.calls import NOT_CONNECTED
 from knarr.rpc.http2 import Channel, Server, connection
+from knarr.rpc.targets import NOT_CONNECTED
 
 SIZES = [0, 1, 16_379, 16_380, 65_531, 300_000]
 
