@@ -101,7 +101,7 @@ def test_its_pods_have_the_images_of_others_and_are_reached_through_services(mac
 
 def test_nothing_is_left_of_it(machines: tuple[Machine, Shell]) -> None:
     a, guest = machines
-    assert "nothing of node guest stays here" in guest.types("ctl leave")
+    assert "removed all files of node guest" in guest.types("ctl leave")
     left = left_behind(guest)
     assert "knarr" not in left and "proto 76" not in left, left
     assert "guest" not in a.ctl("get", "nodes")

@@ -177,7 +177,7 @@ def test_a_lost_control_plane_is_replaced_and_then_comes_back(machines: list[Mac
     assert "survives the loss of any one" in b.ctl(*invitation(a, "--control-plane"), "--node-name", "d")
     assert len({*a.ctl(*ranges).split()} - {*before}) == 1
     assert "was deleted from its cluster" in d.refused("up")
-    assert "nothing of node d stays here" in d.ctl("leave")
+    assert "removed all files of node d" in d.ctl("leave")
     shown = a.ctl("status")
     assert f"{b.address}   d      Ready" in shown and shown.count("control-plane") == 3, shown
     assert "SchedulingDisabled" not in c.ctl("get", "nodes")
@@ -202,5 +202,5 @@ def test_a_replaced_node_leaves_its_name_to_the_replacement(machines: list[Machi
     b.ctl(*invitation(a), "--node-name", "late")
     d.revive()
     assert f"the host at {b.address} has replaced this one" in d.refused("up")
-    assert "nothing of node late stays here" in d.ctl("leave")
+    assert "removed all files of node late" in d.ctl("leave")
     assert f"{b.address}   late   Ready" in a.ctl("status")

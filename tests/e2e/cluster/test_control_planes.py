@@ -120,7 +120,7 @@ def test_a_lost_machine_is_replaced(machines: list[Machine]) -> None:
     b.run("kubectl", "--kubeconfig", str(b.state_dir / "kubeconfig"), "delete", "node", "a")  # leaves its member
     assert "run 'ctl delete node a'" in b.run("ctl", "status", check=False).stdout
     assert "the cluster needs both" in b.ctl("delete", "node", "a")
-    assert "nothing of node c stays here" in c.ctl("leave")
+    assert "removed all files of node c" in c.ctl("leave")
     assert "it is the last control plane" in b.refused("leave")
     assert b.ctl("get", "nodes", "-o", "name").split() == ["node/b"]
 

@@ -111,7 +111,7 @@ def test_a_paused_machine_goes_on_where_it_was(lab: Lab) -> None:
         assert time.monotonic() < end, "it is not stopped"
     with pytest.raises(LabError, match="machine c is paused: 'ctl lab resume c' resumes it"):
         lab.machine("c")
-    assert lab.resume("c") == "machine c goes on"
+    assert lab.resume("c") == "machine c was resumed"
     assert counter.stdout.readline()
     lab.kill("c")
     counter.communicate(timeout=10)

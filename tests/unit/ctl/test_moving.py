@@ -115,4 +115,4 @@ def test_a_long_wait_says_what_it_is_for(tmp_path: Path, monkeypatch: pytest.Mon
     with patience.waiting_for("the kubelet", log := tmp_path / "log"):
         log.write_text("starting\nno route\n")
         assert is_said.wait(60)
-    assert lines[-1].startswith("waiting for the kubelet (") and lines[-1].endswith("its log says: no route")
+    assert lines[-1].startswith("waiting for the kubelet (") and lines[-1].endswith("last log line: no route")
