@@ -50,14 +50,14 @@ async def test_the_page_shows_why_a_pod_waits(cluster: Any, tmp_path: Path) -> N
     cluster.ctl("wait", "--for=condition=Ready", "pod/web")
     async with Browser(tmp_path) as browser:
         await sign_in(browser, cluster)
-        await browser.sees("One pod runs on one machine. One waits for a machine.", "#summary")
+        await browser.sees("One pod is running on one node. One is pending.", "#summary")
         seen_at = time.time()
         assert await browser.run("location.hash") == "", "the secret is out of the address"
 
         await browser.run("document.querySelector('#waiting a').click()")
         await browser.sees("has not enough cpu: the pod asks for 640", "#story")
         await browser.sees("--requests=cpu=", "#story .next")
-        await browser.sees("one pod answers", "#ways")
+        await browser.sees("one ready pod", "#ways")
 
         for text, time_s in (("yesterday", seen_at - 86400), ("today", time.time())):
             cluster.ctl("create", "-f", "-", stdin=WARNING % (text, text, time.strftime("%FT%TZ", time.gmtime(time_s))))
@@ -75,26 +75,26 @@ async def test_the_page_shows_why_a_pod_waits(cluster: Any, tmp_path: Path) -> N
 
         cluster.ctl("delete", "pod", "web", "--force")
         await browser.run("location.hash = '#/pods/default/web'")
-        await browser.sees("It is gone.", "#story")
+        await browser.sees("The object was deleted.", "#story")
         assert not [each for each in browser.problems if "ERR_NETWORK_CHANGED" not in each]
 
         await browser.call("Page.addScriptToEvaluateOnNewDocument", source="delete window.WebSocket")
         await sign_in(browser, cluster)
-        await browser.sees("This browser has no WebSocket", "#notice")
+        await browser.sees("This browser does not support WebSockets", "#notice")
         cluster.ctl("delete", "pod", "heavy")
-        await browser.sees("no pod yet", "#summary")
+        await browser.sees("no pods yet", "#summary")
 
         await browser.sees("Time", "#time")
         await go_back(browser, seen_at)
-        await browser.sees("One pod runs on one machine. One waits for a machine.", "#summary")
+        await browser.sees("One pod is running on one node. One is pending.", "#summary")
         await browser.run("location.hash = '#/pods/default/heavy'")
-        await browser.sees("No machine can take it: the only one has too few processors free.", "#story")
+        await browser.sees("The pod cannot be scheduled: the only node has insufficient CPU.", "#story")
         await browser.run("location.hash = '#/pods/default/heavy/yaml'")
         await browser.sees("\nmetadata:\n  name: heavy\n", "#story pre")
         await browser.sees("kind: Pod\n", "#story pre")
         await browser.run("back.click()")
-        await browser.sees("no pod yet", "#summary")
-        await browser.sees("There is none with this name.", "#story")
+        await browser.sees("no pods yet", "#summary")
+        await browser.sees("No object with this name exists.", "#story")
 
 
 async def sign_in(browser: Browser, cluster: Any) -> None:
@@ -173,8 +173,8 @@ async def test_the_keyboard_leads_to_the_last_words_of_what_fails(cluster: Any, 
             == "You are kubernetes-admin"
         )
 
-        await browser.choose("2 keep failing.")
-        await browser.sees("The filter lets through 2 pods:", "#matches")
+        await browser.choose("2 are failing.")
+        await browser.sees("The filter matches 2 pods:", "#matches")
         await browser.press("Escape", "Tab", "/", *"bill")
         await browser.sees("billing", "#matches")
         assert await browser.run("document.querySelectorAll('#fleet .chosen').length") == 2
@@ -201,8 +201,8 @@ async def test_the_keyboard_leads_to_the_last_words_of_what_fails(cluster: Any, 
         assert len(await browser.run("[...new Set([...document.querySelectorAll('.log b')].map(b => b.title))]")) == 2
         seen_at = time.time()
 
-        await browser.choose("Story")
-        await browser.sees("Commands that change it", "#story")
+        await browser.choose("Overview")
+        await browser.sees("Commands", "#story")
         assert not await browser.run("document.querySelector('.actions button:not(.quiet)')")
         await browser.choose("Allow changes", " ")
         for label, command in CHANGES.items():
@@ -211,8 +211,8 @@ async def test_the_keyboard_leads_to_the_last_words_of_what_fails(cluster: Any, 
             await browser.choose(label)
             await browser.sees(f"Done: {command}", "#done")
             assert before not in [each["spec"] for each in cluster.get("deployments")["items"]]
-            await browser.choose("Take back")
-            await browser.sees(f"Taken back: {command}", "#done")
+            await browser.choose("Revert")
+            await browser.sees(f"Reverted: {command}", "#done")
             assert cluster.get("deployment", "shop")["spec"] == before
         await browser.photograph(photos / "changes.png")
 
@@ -227,14 +227,14 @@ async def test_the_keyboard_leads_to_the_last_words_of_what_fails(cluster: Any, 
         newest = await browser.run("Date.parse([...document.querySelectorAll('.log time')].at(-1).dateTime)")
         assert newest / 1000 < seen_at + 1
         await browser.choose("Back to now")
-        await browser.choose("Story")
-        await browser.sees("on its machine", "#story .chart")
+        await browser.choose("Overview")
+        await browser.sees("allocatable on its node", "#story .chart")
         await browser.photograph(photos / "chart.png")
         assert not [each for each in browser.problems if "Failed to load resource" not in each]
 
         cluster.ctl("down")
-        await browser.sees("The cluster does not answer", "#notice")
+        await browser.sees("The cluster is not responding", "#notice")
         cluster.up()
         cluster.ctl("delete", "deployments,pods", "--all", "--force")
-        await browser.sees("no pod yet", "#summary")
+        await browser.sees("no pods yet", "#summary")
         await browser.sees("Live", "#link")

@@ -1,5 +1,5 @@
 // The actions that change the cluster: restart, scale, delete and undo. Each is a command to copy, and has a button
-// only while the user allows changes. The last change can be taken back.
+// only while the user allows changes. The last change can be reverted.
 
 import { byId, el } from "./dom.js";
 import { pathOf, resourceOf, singularOf } from "./kinds.js";
@@ -15,7 +15,7 @@ export function command(text) {
   const copy = async ({ currentTarget }) => {
     const isCopied = await navigator.clipboard?.writeText(text).then(() => true, () => false);
     if (!isCopied) getSelection().selectAllChildren(currentTarget.previousSibling);
-    report(isCopied ? "Copied:" : "Selected, for you to copy:", text);
+    report(isCopied ? "Copied:" : "Selected for copying:", text);
   };
   return [el("code", {}, text), el("button", { class: "quiet", "aria-label": `Copy ${text}`, onclick: copy }, "Copy")];
 }
@@ -38,17 +38,17 @@ export function actions({ plural, namespace, name, object }) {
   const isOn = byId("changing").checked;
   const row = ([label, text, work]) => el("li", {}, isOn && el("button", { onclick: () => run(text, work) }, label), ...command(text));
   const items = el("ul", { class: "actions" }, rows.map(row));
-  return isOn ? el("div", {}, el("h3", {}, "Change it"), items) : el("details", {}, el("summary", {}, "Commands that change it"), items);
+  return isOn ? el("div", {}, el("h3", {}, "Actions"), items) : el("details", {}, el("summary", {}, "Commands"), items);
 }
 
-/** Do `work`, which returns the function that takes it back, or the reason why there is none. */
+/** Run `work`, which returns a function that reverts it, or the reason why it cannot be reverted. */
 async function run(text, work, done = "Done:") {
   try {
     const back = await work();
     if (typeof back !== "function") return report(`${done} ${back ?? ""}`, text);
-    report(done, text, el("button", { id: "take-back", onclick: () => run(text, back, "Taken back:") }, "Take back"));
+    report(done, text, el("button", { id: "take-back", onclick: () => run(text, back, "Reverted:") }, "Revert"));
   } catch (err) {
-    report(`Not done: ${err.message}`, text, el("button", { onclick: () => run(text, work, done) }, "Try again"));
+    report(`Failed: ${err.message}`, text, el("button", { onclick: () => run(text, work, done) }, "Try again"));
   }
 }
 
@@ -63,7 +63,7 @@ function report(words, text, button = null) {
   button?.focus();
 }
 
-/** A write. It has a trace id like a command, so that `ctl undo` can take it back, too. */
+/** A write. It has a trace ID like a command, so that `ctl undo` can also revert it. */
 async function write(method, path, body, type = "application/json") {
   const id = crypto.randomUUID().replaceAll("-", "");
   const headers = { "Content-Type": type, traceparent: `00-${id}-${id.slice(0, 16)}-01` };
@@ -71,13 +71,13 @@ async function write(method, path, body, type = "application/json") {
   return (await ask(path + query, { method, headers, body: JSON.stringify(body) })).json();
 }
 
-/** Replace the spec `before` by `after`. This fails if somebody else has changed it, whose change would be lost. */
+/** Replace the spec `before` by `after`. This fails if another client has changed it, so that no change is lost. */
 async function replace(path, before, after) {
   const patch = [{ op: "test", path: "/spec", value: before }, { op: "replace", path: "/spec", value: after }];
   try {
     return (await write("PATCH", path, patch, "application/json-patch+json")).spec;
   } catch (err) {
-    throw /\btest/i.test(err.message) && err.code !== 403 ? new Error("somebody has changed it since.") : err;
+    throw /\btest/i.test(err.message) && err.code !== 403 ? new Error("the object has been modified in the meantime.") : err;
   }
 }
 
@@ -98,14 +98,14 @@ function restarted(spec) {
   return copy;
 }
 
-/** Take back the last change of the spec by a person, as `ctl undo` does. */
+/** Revert the last change of the spec by a user, as `ctl undo` does. */
 async function undo(path, named) {
   const { versions } = await read(`/knarr/v1/history?${new URLSearchParams({ ...named, withObjects: true, limit: 200 })}`);
   const specAt = (place) => JSON.stringify(versions[place]?.content.spec);
   const isPerson = ({ user, traceId }) => traceId || !user.startsWith("system:");
   const place = versions.findIndex((each, place) => each.verb === "create" || (isPerson(each) && specAt(place) !== specAt(place + 1)));
   const [after, before] = [versions[place], versions[place + 1]];
-  if (!after || !before || after.verb === "create") throw new Error("there is no change to undo, as far back as the history goes.");
+  if (!after || !before || after.verb === "create") throw new Error("the history has no change to undo.");
   return swap(path, after.content.spec, before.content.spec);
 }
 
@@ -113,7 +113,7 @@ async function remove(list, path) {
   const { apiVersion, kind, metadata, spec } = await read(path);
   const { name, labels, annotations, uid } = metadata;
   await write("DELETE", path, { kind: "DeleteOptions", apiVersion: "v1", propagationPolicy: "Background", preconditions: { uid } });
-  if (metadata.ownerReferences?.some((each) => each.controller)) return "its owner replaces it.";
+  if (metadata.ownerReferences?.some((each) => each.controller)) return "its controller will replace it.";
   delete spec.nodeName;
   return async () => void (await write("POST", list, { apiVersion, kind, metadata: { name, labels, annotations }, spec }));
 }

@@ -1,4 +1,4 @@
-// The cards above the picture: pods that fail, with the last line of their log, and pods that wait for a machine.
+// The cards above the node overview: failing pods with the last line of their log, and pending pods.
 
 import { arrange, byId, el, renew, say, set } from "./dom.js";
 import { readLog } from "./log.js";
@@ -12,11 +12,11 @@ const COMPARED = 6;
 
 const cards = new Map(); // by application and reason
 
-/** Draw the cards of the pods that `filter` lets through. */
+/** Draw the cards of the pods that match `filter`. */
 export function drawCards({ moods, machines }, filter) {
   const alive = new Set();
   for (const [mood, entries] of moods.filter(([mood]) => mood === "failing" || mood === "waiting")) {
-    const alike = new Map(); // a hundred copies with the same reason are one card
+    const alike = new Map(); // a hundred replicas with the same reason are one card
     for (const entry of entries.filter(filter.pod)) {
       const key = `${mood} ${appKey(entry)} ${entry.state.cause ?? entry.state.sentence}`;
       if (!alike.has(key)) alike.set(key, []);
@@ -55,20 +55,20 @@ function card(key, entries, machines) {
     return parts.root;
   }
   const asks = wants(pod);
-  say(parts.why, `${state.sentence}${asks ? ` It asks for ${asks}.` : ""}`);
+  say(parts.why, `${state.sentence}${asks ? ` It requests ${asks}.` : ""}`);
   const groups = compare(pod, machines.filter((each) => each.node)).slice(0, COMPARED);
   renew(parts.table, groups.map((each) => el("li", {}, el("b", {}, each.machines), ` ${each.lacks}`)));
   return parts.root;
 }
 
-/** Read the log only when the container has ended once more, so that a card costs the cluster nothing in between. */
+/** Read the log only when the container has exited again, so that a card causes no requests in between. */
 async function showLastLine(parts, pod, container) {
   if (!container) return;
   const previous = Boolean(container.state?.running && container.lastState?.terminated);
   const version = [pod.metadata.uid, container.restartCount, previous, moment()?.at].join();
   if (parts.version === version) return;
   parts.version = version;
-  const lines = await readLog(pod, container.name, { most: 5, previous }).catch(() => []); // the user may lack the right
+  const lines = await readLog(pod, container.name, { most: 5, previous }).catch(() => []); // the user may lack the permission
   if (parts.version !== version) return;
   const text = lines.findLast((line) => line.text.trim())?.text ?? "";
   parts.line.hidden = !text;

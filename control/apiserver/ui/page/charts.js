@@ -1,4 +1,4 @@
-// Small line charts of what something uses, with lines for what it has reserved and may use at most.
+// Small line charts of resource usage, with lines for the request and the limit.
 
 import { el, svg } from "./dom.js";
 
@@ -6,7 +6,7 @@ const [WIDTH, HEIGHT] = [440, 74];
 
 /**
  * A chart of `samples` ({at, [name]}), the oldest first. `marks` are [value, label] of horizontal lines; those of 0 are
- * left out, and the highest gives the scale. `write` turns a value into text.
+ * omitted, and the highest sets the scale. `write` formats a value.
  */
 export function chart(title, samples, name, marks, write) {
   if (samples.length === 1) samples = [{ ...samples[0], at: samples[0].at - 1 }, samples[0]]; // a line, not a point

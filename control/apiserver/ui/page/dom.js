@@ -1,13 +1,13 @@
-// Makes elements. Text is always set as text, so what users wrote can never become markup.
+// DOM helpers. Text is always set as text, so user input can never become markup.
 
 const SVG = "http://www.w3.org/2000/svg";
 
-/** An element with attributes and children. Names that begin with "on" are listeners; false and null leave out. */
+/** An element with attributes and children. Names that begin with "on" are listeners; false and null are omitted. */
 export function el(tag, attributes = {}, ...children) {
   return fill(document.createElement(tag), attributes, children);
 }
 
-/** The same for SVG. */
+/** Like `el`, for SVG. */
 export function svg(tag, attributes = {}, ...children) {
   return fill(document.createElementNS(SVG, tag), attributes, children);
 }

@@ -1,4 +1,4 @@
-// The content of a story: the state in words, what happened, what is used, and the facts.
+// The overview tab of the details panel: status, events, resource usage and properties.
 
 import { actions } from "./actions.js";
 import { chart } from "./charts.js";
@@ -13,18 +13,18 @@ import { answers } from "./ways.js";
 import { changes, reasons, steps, timeline, tree } from "./why.js";
 import { compare, machineState, refusal, stateOf, timeOf } from "./words.js";
 
-/** Events of ordinary life, in words. All others show their message. */
+/** Short texts for routine events. All other events show their message. */
 const ORDINARY = {
-  Scheduled: (event) => `The scheduler chose ${/ to (\S+)$/.exec(event.message)?.[1] ?? "a machine"}.`,
-  Pulling: () => "Its machine fetches the image.",
-  Pulled: (event) => (/already present/.test(event.message) ? "The image was there already." : "The image has arrived."),
-  Created: () => "Its container was created.",
-  Started: () => "Its program started.",
-  Killing: () => "It is being stopped.",
+  Scheduled: (event) => `Scheduled to ${/ to (\S+)$/.exec(event.message)?.[1] ?? "a node"}.`,
+  Pulling: () => "Pulling the image.",
+  Pulled: (event) => (/already present/.test(event.message) ? "The image is already present on the node." : "Pulled the image."),
+  Created: () => "Created the container.",
+  Started: () => "Started the container.",
+  Killing: () => "Stopping the container.",
   FailedScheduling: (event) => refusal(event.message).sentence,
 };
 
-/** Write the story of `object` into `body`. All values are those of story.js. */
+/** Render the overview of `object` into `body`. All values come from story.js. */
 export function tell(body, about) {
   const { object, remark, plural } = about;
   const parts = [remark && el("p", { class: "remark" }, remark)];
@@ -37,12 +37,12 @@ export function tell(body, about) {
 
 const untilShown = (samples = []) => samples.filter(({ at }) => at <= now());
 
-/** The scale of a chart if the pod has neither request nor limit, and the user may not see its machine. */
+/** The scale of a chart if the pod has neither request nor limit, and the user may not read its node. */
 const SCALES = { cpu: [1, "for comparison"], memory: [2 ** 30, "for comparison"] };
 
 const TELLERS = { pods: ofPod, nodes: ofMachine, services: ofService, ingresses: ofIngress, gateways: ofGateway, httproutes: ofRoute, grpcroutes: ofRoute };
 
-/** The state, why it is so, and what to do. What the cluster says itself (`answer`) is better than what we can say. */
+/** The status, its reasons, and the next steps. The server's explanation (`answer`) takes precedence over the UI's own. */
 function sentence(state, answer) {
   const next = state.next && el("p", { class: "next" }, el("b", {}, "Next: "), state.next);
   const { isProblem, summary, lastLine } = answer.why ?? {};
@@ -67,20 +67,20 @@ function ofPod({ object: pod, model, usage, answer }) {
     return all.every(Boolean) ? all.reduce((sum, each) => sum + each, 0) : 0;
   };
   const marks = (what) => {
-    const own = [[reserved(pod)[what], "reserved"], [limit(what), "at most"]];
-    return own.some(([value]) => value) ? own : [machine?.[what] ? [machine[what], "on its machine"] : SCALES[what]];
+    const own = [[reserved(pod)[what], "requested"], [limit(what), "limit"]];
+    return own.some(([value]) => value) ? own : [machine?.[what] ? [machine[what], "allocatable on its node"] : SCALES[what]];
   };
   const ways = model.services.filter((each) => each.answering.has(uid) || each.silent.has(uid));
   return [
     sentence(state, answer),
     state.mood === "waiting" && !answer.why && compared(pod, model.machines),
-    samples.length > 0 && chart("Processor", samples, "cpu", marks("cpu"), processors),
+    samples.length > 0 && chart("CPU", samples, "cpu", marks("cpu"), processors),
     samples.length > 0 && chart("Memory", samples, "memory", marks("memory"), size),
     facts({
-      Machine: pod.spec.nodeName && el("a", { href: linkTo({ metadata: { name: pod.spec.nodeName } }, "nodes") }, pod.spec.nodeName),
-      "Belongs to": owner(pod),
-      "Reached by": ways.length > 0 && ways.flatMap((each) => [el("a", { href: linkTo(each.service, "services") }, each.name), " "]),
-      Address: pod.status.podIP,
+      Node: pod.spec.nodeName && el("a", { href: linkTo({ metadata: { name: pod.spec.nodeName } }, "nodes") }, pod.spec.nodeName),
+      "Controlled by": owner(pod),
+      Services: ways.length > 0 && ways.flatMap((each) => [el("a", { href: linkTo(each.service, "services") }, each.name), " "]),
+      IP: pod.status.podIP,
       Image: pod.spec.containers.map((each) => each.image).join(", "),
     }),
   ].flat();
@@ -93,7 +93,7 @@ function compared(pod, machines) {
 
 function owner({ metadata }) {
   const reference = metadata.ownerReferences?.find((each) => each.controller);
-  if (!reference) return "nothing: if it ends, nobody replaces it";
+  if (!reference) return "none: the pod is not replaced if it terminates";
   const hash = metadata.labels?.["pod-template-hash"];
   const isCopy = reference.kind === "ReplicaSet" && hash;
   const kind = isCopy ? "Deployment" : reference.kind;
@@ -109,11 +109,11 @@ function ofMachine({ object: node, model, usage, answer }) {
   if (!machine) return [];
   const said = machineState(machine);
   const samples = untilShown(usage.nodes.get(machine.name));
-  const marks = (what) => [[machine.reserved[what], "reserved"], [machine[what], "in all"]];
+  const marks = (what) => [[machine.reserved[what], "requested"], [machine[what], "allocatable"]];
   const { nodeInfo = {}, addresses = [] } = node.status;
   return [
-    sentence({ sentence: said ? `It ${said}.` : `It is well and carries ${count(machine.pods.length, "pod")}.`, mood: machine.ready ? "ready" : "failing" }, answer),
-    samples.length > 0 && chart("Processor", samples, "cpu", marks("cpu"), processors),
+    sentence({ sentence: said ? `The node ${said}.` : `The node is ready and runs ${count(machine.pods.length, "pod")}.`, mood: machine.ready ? "ready" : "failing" }, answer),
+    samples.length > 0 && chart("CPU", samples, "cpu", marks("cpu"), processors),
     samples.length > 0 && chart("Memory", samples, "memory", marks("memory"), size),
     facts({
       Address: addresses.find((each) => each.type === "InternalIP")?.address,
@@ -127,15 +127,15 @@ function ofService({ object: service, model, answer }) {
   const way = model.services.find((each) => each.service.metadata.uid === service.metadata.uid);
   if (!way) return [];
   const said = answers(way);
-  const isMute = said.startsWith("nobody");
-  const next = isMute && "Compare the service's selector with the labels of the pods that should answer.";
+  const isMute = said.startsWith("no endpoints");
+  const next = isMute && "Compare the service's selector with the labels of the pods that it should select.";
   const answering = model.pods.filter(({ pod }) => way.answering.has(pod.metadata.uid) || way.silent.has(pod.metadata.uid));
   return [
     sentence({ sentence: `${said[0].toUpperCase()}${said.slice(1)}.`, mood: isMute ? "waiting" : "ready", next }, answer),
     facts({
-      "In the cluster": `${service.metadata.name}.${service.metadata.namespace}`,
+      "DNS name": `${service.metadata.name}.${service.metadata.namespace}`,
       Addresses: way.addresses.join(", "),
-      Chooses: Object.entries(service.spec.selector ?? {}).map(([key, value]) => `${key}=${value}`).join(", "),
+      Selector: Object.entries(service.spec.selector ?? {}).map(([key, value]) => `${key}=${value}`).join(", "),
       Pods: answering.length > 0 && answering.flatMap(({ pod }) => [el("a", { href: linkTo(pod) }, pod.metadata.name), el("br")]),
     }),
   ].flat();
@@ -145,12 +145,12 @@ function ofIngress({ object: ingress, model, answer }) {
   const routes = model.services.flatMap((way) => way.routes.filter((each) => each.object.metadata.uid === ingress.metadata.uid).map((each) => ({ ...each, way })));
   const address = routes[0]?.address;
   return [
-    sentence({ sentence: address ? `It answers at ${address}.` : "It has no address yet.", mood: address ? "ready" : "waiting" }, answer),
+    sentence({ sentence: address ? `The Ingress is served at ${address}.` : "The Ingress has no address yet.", mood: address ? "ready" : "waiting" }, answer),
     facts(Object.fromEntries(routes.map(({ text, way }) => [text, el("a", { href: linkTo(way.service, "services") }, way.name)]))),
   ].flat();
 }
 
-/** The state of an object that only the cluster explains. */
+/** The status of an object that only the server can explain. */
 const explained = (answer) => (answer.why ? sentence({ sentence: answer.why.summary, mood: "ready" }, answer) : []);
 
 const lines = (items) => items.length > 0 && items.flatMap((item) => [item, el("br")]).flat();
@@ -183,7 +183,7 @@ function others({ object: { spec = {}, status = {} }, answer }) {
   if (wanted === undefined) return explained(answer);
   const ready = status.readyReplicas ?? status.numberReady ?? status.succeeded ?? 0;
   const mood = ready >= wanted ? "ready" : ready ? "waiting" : "failing";
-  const word = spec.completions === undefined ? "ready" : "done";
+  const word = spec.completions === undefined ? "ready" : "complete";
   return sentence({ sentence: `${ready} of ${wanted} pods are ${word}.`, mood }, answer);
 }
 
@@ -191,14 +191,14 @@ function happened({ events, object }) {
   const sorted = [...events].sort((a, b) => timeOf(a) - timeOf(b));
   const last = sorted.filter((event, place) => event.reason !== "FailedScheduling" || sorted[place + 1]?.reason !== event.reason);
   const first = object ? Date.parse(object.metadata.creationTimestamp) : 0;
-  const created = object && el("li", {}, el("time", {}, `${duration(now() - first)} ago`), el("span", {}, "It was created."));
+  const created = object && el("li", {}, el("time", {}, `${duration(now() - first)} ago`), el("span", {}, "Created."));
   const items = last.map((event) => {
     const times = event.count > 1 ? ` (${event.count} times)` : "";
     const text = ORDINARY[event.reason]?.(event) ?? event.message;
     const when = el("time", { datetime: new Date(timeOf(event)).toISOString() }, `${duration(now() - timeOf(event))} ago`);
     return el("li", { class: event.type === "Warning" && "warning" }, when, el("span", {}, text, times));
   });
-  return [el("h3", {}, "What happened"), el("ol", { class: "events" }, created, items)];
+  return [el("h3", {}, "Events"), el("ol", { class: "events" }, created, items)];
 }
 
 function facts(rows) {
@@ -206,7 +206,7 @@ function facts(rows) {
   return filled.length > 0 && el("dl", {}, filled.flatMap(([name, value]) => [el("dt", {}, name), el("dd", {}, value)]));
 }
 
-/** Conditions as Kubernetes has them, for those who look for them. */
+/** The object's status conditions. */
 function conditions(object) {
   const rows = conditionsOf(object).map((each) =>
     el("tr", {}, el("th", { scope: "row" }, each.type), el("td", {}, each.status), el("td", {}, each.message || each.reason || "")),

@@ -1,4 +1,4 @@
-// Gateways and their routes, as the picture and the stories show them. Pure.
+// Gateways and their routes, as the service list and the details panel show them. Pure.
 
 import { GATEWAY_API } from "./kinds.js";
 

@@ -4,7 +4,7 @@ const ARROWS = { ArrowUp: "A", ArrowDown: "B", ArrowRight: "C", ArrowLeft: "D", 
 const NUMBERED = { Insert: 2, Delete: 3, PageUp: 5, PageDown: 6, F5: 15, F6: 17, F7: 18, F8: 19, F9: 20, F10: 21, F11: 23, F12: 24 };
 const PLAIN = { Enter: "\r", Backspace: "\x7f", Escape: "\x1b", Tab: "\t" };
 
-/** The characters for a keydown event; null for a key that the browser keeps. `modes.keys`: the program wants SS3. */
+/** The characters for a keydown event; null for a key that the browser handles. `modes.keys`: the program expects SS3. */
 export function keyCode({ key, ctrlKey, altKey, shiftKey, metaKey }, modes) {
   if (metaKey || (ctrlKey && shiftKey)) return null; // the browser's own: copy, paste, developer tools
   const held = 1 + (shiftKey ? 1 : 0) + (altKey ? 2 : 0) + (ctrlKey ? 4 : 0);

@@ -1,8 +1,8 @@
-// The kinds of objects that have a story, and where the API has them.
+// The kinds that have a details panel, and their API paths.
 
 export const GATEWAY_API = "gateway.networking.k8s.io";
 
-/** The API version of the kinds that have a story. */
+/** The API version of each of these kinds. */
 export const VERSIONS = {
   pods: "v1",
   nodes: "v1",
@@ -21,14 +21,14 @@ export const VERSIONS = {
   grpcroutes: `${GATEWAY_API}/v1`,
 };
 
-/** "ReplicaSet" is "replicasets" in addresses, and "Ingress" "ingresses". */
+/** "ReplicaSet" is "replicasets" in URLs, and "Ingress" "ingresses". */
 export const pluralOf = (kind) => `${kind.toLowerCase()}${kind.endsWith("s") ? "es" : "s"}`;
 
 export const singularOf = (plural) => plural.slice(0, plural.endsWith("sses") ? -2 : -1);
 
 const groupOf = (apiVersion) => apiVersion.replace(/\/?[^/]*$/, "");
 
-/** The plural of a reference's kind if it has a story, else null. Other API groups have a Gateway, too. */
+/** The plural of a reference's kind if it has a details panel, else null. Other API groups have a Gateway, too. */
 export function storyOf({ apiVersion, kind }) {
   const plural = pluralOf(kind);
   return plural in VERSIONS && groupOf(VERSIONS[plural]) === groupOf(apiVersion) ? plural : null;

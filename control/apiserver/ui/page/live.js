@@ -1,4 +1,4 @@
-// A live copy of a list of the cluster: a list, then a watch from its version, again and again.
+// A live copy of a list of objects: list, then watch from the list's version, and repeat.
 
 import { Lost, Refused, connect, hasSockets, read } from "./session.js";
 
@@ -6,7 +6,7 @@ const PAGE = 250;
 const POLL_MS = 4000;
 const WAIT_MS = [500, 1000, 2000, 4000, 8000];
 
-/** Keeps `objects` (by uid) like the list at `path`. Calls `changed()` after each change, at most once a frame. */
+/** Keeps `objects` (by uid) in sync with the list at `path`. Calls `changed()` after each change, at most once a frame. */
 export class Live {
   /** `state` is "loading", "live", "polling" (no WebSocket), "lost", "refused" or "closed"; `why` explains it. */
   state = "loading";
@@ -48,7 +48,7 @@ export class Live {
       if (this.state === "closed") return;
       this.#failures = 0;
       this.objects = new Map(items.map((item) => [item.metadata.uid, item]));
-      const watches = hasSockets() && this.#unopened < 2; // else something between here and the cluster refuses them
+      const watches = hasSockets() && this.#unopened < 2; // otherwise something on the network path blocks them
       this.#tell(watches ? "live" : "polling");
       if (watches) this.#watch(version);
       else this.#later(() => this.#list(), POLL_MS);
@@ -60,7 +60,7 @@ export class Live {
     }
   }
 
-  /** All objects, asked for in parts, so that the server can answer others in between. Returns [items, version]. */
+  /** All objects, fetched in pages so that the server can serve other requests in between. Returns [items, version]. */
   async #pages() {
     const items = [];
     let next = "";
@@ -74,7 +74,7 @@ export class Live {
 
   #again(err) {
     if (!(err instanceof Lost) && !(err instanceof Refused)) throw err;
-    this.#unopened = 0; // the server was away, which says nothing about WebSockets
+    this.#unopened = 0; // the server was unreachable, so WebSockets may still work
     this.#tell("lost");
     this.#later(() => this.#list(), WAIT_MS[Math.min(this.#failures++, WAIT_MS.length - 1)]);
   }
@@ -99,7 +99,7 @@ export class Live {
     };
     socket.onclose = () => {
       if (this.state === "closed") return;
-      // If it never opened, a list tells the cause, which a browser keeps to itself: the server is gone, or the session.
+      // If it never opened, a list reveals the cause, which browsers hide: the server is down, or the session has expired.
       if (version && !this.#unopened) this.#later(() => this.#watch(version), 50);
       else this.#later(() => this.#list(), WAIT_MS[this.#unopened ? 1 : 0]);
     };

@@ -1,4 +1,4 @@
-// The log of a pod, or of all pods of a workload or service, in order of time and as it grows.
+// The log of a pod, or of all pods of a workload or service, in chronological order and followed as it grows.
 
 import { arrange, el, say } from "./dom.js";
 import { moment } from "./past.js";
@@ -14,7 +14,7 @@ const CONTROLS = /\x1b\[[0-9;?]*[A-Za-z]|\x1b\][^\x07]*\x07|[\x00-\x08\x0b-\x1f]
 export async function readLog(pod, container, { most = LINES, previous = false, after = "" } = {}) {
   const query = { container, timestamps: true, ...(after && { sinceTime: `${after.slice(0, 19)}Z` }) };
   if (!moment()) return (await lines(pod, { ...query, previous, tailLines: most })).filter(({ stamp }) => stamp > after);
-  // The machine keeps the logs of a container's last two runs. Either may be that of the moment.
+  // The node keeps the logs of a container's last two runs. Either may cover the selected time.
   const until = new Date(moment().at).toISOString().replace("Z", "999999Z");
   const runs = await Promise.allSettled([true, false].map((previous) => lines(pod, { ...query, previous }, until, most)));
   return runs.flatMap((each) => each.value ?? []).slice(-most);
@@ -37,7 +37,7 @@ async function lines({ metadata }, query, until = "9", most = KEPT) {
   return kept;
 }
 
-/** A line with its time, whose digits are filled up so that times compare as texts. */
+/** A line with its timestamp, which is padded so that timestamps compare as strings. */
 function parse(line) {
   const [, seconds = "", fraction = "", text = line] = /^(\S{19})(?:\.(\d+))?Z ?(.*)$/s.exec(line) ?? [];
   return { stamp: `${seconds}.${fraction.padEnd(9, "0")}Z`, text: text.replace(CONTROLS, "") };
@@ -49,7 +49,7 @@ export class Log {
   #timer = 0;
   #round = 0;
 
-  /** `podsOf()` gives the pods, at least one at first. `container` and `previous` are the first choice. */
+  /** `podsOf()` returns the pods, initially at least one. `container` and `previous` are the initial selection. */
   constructor(root, podsOf, { container, previous }) {
     this.podsOf = podsOf;
     const pods = podsOf();
@@ -59,7 +59,7 @@ export class Log {
     this.previous = el("input", { type: "checkbox", id: "previous", checked: previous, onchange: () => this.#start() });
     this.search = el("input", { type: "search", id: "search", autocomplete: "off", oninput: () => this.#draw() });
     const restarted = ({ status }) => [...(status.initContainerStatuses ?? []), ...(status.containerStatuses ?? [])].some((each) => each.restartCount);
-    const choice = !moment() && pods.some(restarted) && el("label", {}, this.previous, " before the last restart");
+    const choice = !moment() && pods.some(restarted) && el("label", {}, this.previous, " previous container");
     root.replaceChildren(el("div", { class: "tools" }, el("label", {}, "Search ", this.search), this.container.root, choice), this.text, this.state);
     this.#start();
   }
@@ -88,10 +88,10 @@ export class Log {
       return value.map((line) => ({ ...line, pod: all.length > 1 ? name : "" }));
     });
     if (fresh.length) this.#lines = [...this.#lines, ...fresh].sort((a, b) => (a.stamp < b.stamp ? -1 : +(a.stamp > b.stamp))).slice(-KEPT);
-    const empty = moment() ? "No line of that time is kept." : "The log is empty.";
+    const empty = moment() ? "No log lines from that time are available." : "The log is empty.";
     this.remarks = [
       answers.find((each) => each.reason)?.reason.message ?? (!this.#lines.length && empty),
-      all.length > PODS && `These are the logs of ${PODS} of ${all.length} pods.`,
+      all.length > PODS && `Showing the logs of ${PODS} of ${all.length} pods.`,
     ];
     this.#draw();
     if (!moment()) this.#timer = setTimeout(() => this.#read(round), POLL_MS);
@@ -113,7 +113,7 @@ function row({ stamp, pod, text }) {
   return el("div", {}, time, " ", pod && el("b", { title: pod }, `${pod.split("-").at(-1)} `), text);
 }
 
-/** A choice between the containers of a pod: {root, value()}. With only one there is nothing to see. */
+/** A selector for the containers of a pod: {root, value()}. It is hidden if there is only one. */
 export function chooser({ spec }, changed, chosen = "") {
   const names = [...spec.containers, ...(spec.initContainers ?? []), ...(spec.ephemeralContainers ?? [])].map((each) => each.name);
   const select = el("select", { onchange: changed }, names.map((name) => el("option", { selected: name === chosen }, name)));

@@ -14,7 +14,7 @@ import { Story } from "./story.js";
 import { Usage } from "./usage.js";
 import { drawWays } from "./ways.js";
 
-/** What the picture is made of: path of each list below /api, and its query. */
+/** The lists that the UI watches: the path of each under /api, and its query. */
 const SOURCES = {
   nodes: ["v1", "nodes"],
   pods: ["v1", "pods"],
@@ -27,7 +27,7 @@ const SOURCES = {
 /** These are followed while their CRDs are installed. */
 const OPTIONAL = ["gateways", "httproutes", "grpcroutes"];
 const CLUSTER_WIDE = ["nodes", "namespaces"];
-const REDRAW_MS = 5000; // sentences have durations
+const REDRAW_MS = 5000; // the texts contain durations
 const MANY = 300;
 
 const STORE_MS = 10000;
@@ -90,7 +90,7 @@ function route() {
   filter.route();
 }
 
-/** Ask again and again whether the store takes writes. No list would tell: while it does not, nothing changes. */
+/** Poll whether the store accepts writes. No watch can show that, because nothing changes while it does not. */
 async function followStore() {
   if (lists.pods.state === "closed") return;
   const trouble = await ask("/readyz/etcd").then(
@@ -157,7 +157,7 @@ function redraw() {
 }
 
 function drawSummary(now) {
-  const phrases = lists.pods.state === "refused" ? ["You may not see these pods."] : summary(now);
+  const phrases = lists.pods.state === "refused" ? ["You do not have permission to list these pods."] : summary(now);
   const parts = phrases.map((part) => (typeof part === "string" ? [part] : part));
   const target = (mood, machine) => (machine ? linkTo(machine.node, "nodes") : linkToFilter(`is:${mood}`));
   const part = ([words, mood, machine]) => el(mood ? "a" : "span", { "data-mood": mood, href: mood && target(mood, machine) }, `${words} `);
@@ -187,20 +187,20 @@ function offerTyping() {
   select.replaceWith(input);
 }
 
-/** Say whether the picture is alive, and if not, why. */
+/** Show the connection state, and the reason if the data is not live. */
 function tellState() {
   const all = Object.values(lists);
   const isLost = all.some((each) => each.state === "lost");
   const isPolling = all.some((each) => each.state === "polling");
   const link = byId("link");
   link.dataset.state = isLost ? "lost" : isPolling ? "polling" : "live";
-  say(link, isLost ? "Connection lost. Trying again …" : isPolling ? "Every few seconds" : "Live");
+  say(link, isLost ? "Connection lost. Reconnecting …" : isPolling ? "Polling" : "Live");
   const notices = [];
-  if (lists.pods.state === "refused") notices.push(`${lists.pods.why}. Choose a namespace whose pods you may see.`);
-  else if (lists.nodes.state === "refused") notices.push("You may not see machines, only which pods are on each.");
-  if (isPolling) notices.push(`${hasSockets() ? "Something refuses WebSockets on the way to the cluster" : "This browser has no WebSocket"}, so changes appear late and there is no terminal.`);
-  if (storeTrouble) notices.push(`Nothing can change: ${storeTrouble}. “ctl status” names the directory.`);
-  if (isLost) notices.push("The cluster does not answer, so this is how it was last seen. The page goes on when it is back: “ctl up” starts it.");
+  if (lists.pods.state === "refused") notices.push(`${lists.pods.why}. Select a namespace in which you may list pods.`);
+  else if (lists.nodes.state === "refused") notices.push("You do not have permission to list nodes, so only their pods are shown.");
+  if (isPolling) notices.push(`${hasSockets() ? "WebSocket connections to the cluster are blocked" : "This browser does not support WebSockets"}, so updates are delayed and the terminal is unavailable.`);
+  if (storeTrouble) notices.push(`The cluster cannot store changes: ${storeTrouble}. “ctl status” shows the directory.`);
+  if (isLost) notices.push("The cluster is not responding, so this is its last known state. The UI reconnects automatically; “ctl up” starts the cluster.");
   show(notices.join(" "));
 }
 
@@ -217,7 +217,7 @@ function stop(why) {
   say(byId("link"), "Signed out");
   byId("link").dataset.state = "lost";
   if (!lists.pods) say(byId("summary"), "Run ctl ui");
-  show(`${why} Run “ctl ui” in a terminal: it opens this page, signed in.`);
+  show(`${why} Run “ctl ui” in a terminal to sign in.`);
 }
 
 session.addEventListener("ended", (event) => stop(event.detail));

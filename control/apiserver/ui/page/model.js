@@ -1,10 +1,10 @@
-// The model of the picture, computed from the cluster's objects. Pure.
+// The view model, computed from the cluster's objects. Pure.
 
 import { addressesOf as gatewayAddresses, backendsOf, isSame, parentsOf } from "./gateways.js";
 import { number, reserved } from "./quantities.js";
 import { MOODS, is, stateOf } from "./words.js";
 
-/** Everything that the picture needs: {machines, waiting, services, moods, namespaces}. */
+/** Everything that the main view needs: {machines, waiting, services, moods, namespaces}. */
 export function picture({ nodes, pods, services, slices, ingresses, gateways = [], httproutes = [], grpcroutes = [] }, namespace) {
   const backends = [...backendsByRoute(httproutes, "httproutes", gateways), ...backendsByRoute(grpcroutes, "grpcroutes", gateways)];
   const machines = new Map(nodes.map((node) => [node.metadata.name, machineOf(node)]));
@@ -40,7 +40,7 @@ export function picture({ nodes, pods, services, slices, ingresses, gateways = [
 }
 
 const compareNames = new Intl.Collator("en", { numeric: true }).compare;
-/** The cluster's own services come after those of people. */
+/** The cluster's own services come after those of users. */
 const isSystem = ({ name, namespace }) => namespace === "kube-system" || (namespace === "default" && name === "kubernetes");
 const byApp = (a, b) => compareNames(a.app, b.app) || compareNames(a.pod.metadata.name, b.pod.metadata.name);
 
@@ -58,12 +58,12 @@ function machineOf(node) {
   };
 }
 
-/** A machine that only its pods name: it is gone, or the user may not see machines. */
+/** A node that is known only from its pods: it was deleted, or the user may not list nodes. */
 function unknown(name) {
   return { name, node: null, ready: true, closed: false, cpu: 0, memory: 0, reserved: { cpu: 0, memory: 0 }, pods: [] };
 }
 
-/** The name of what a pod is a copy of: its deployment, job and the like, or itself. */
+/** The name of a pod's workload, such as its Deployment or Job, or else of the pod itself. */
 export function appOf(pod) {
   const owner = pod.metadata.ownerReferences?.find((each) => each.controller);
   if (!owner) return pod.metadata.labels?.run ?? pod.metadata.name;
@@ -71,7 +71,7 @@ export function appOf(pod) {
   return hash ? owner.name.replace(new RegExp(`-${hash}$`), "") : owner.name;
 }
 
-/** A service: where it is reached, from outside too, and which pods answer. */
+/** A service with its internal and external addresses, and its endpoints. */
 function wayOf(service, slices, ingresses, backends) {
   const { name, namespace } = service.metadata;
   const endpoints = slices
@@ -107,7 +107,7 @@ function addressesOf({ spec, status }) {
   const ports = [...new Set((spec.ports ?? []).map((each) => each.port))];
   const outside = (status?.loadBalancer?.ingress ?? []).map((each) => each.ip ?? each.hostname);
   if (spec.type === "ExternalName") return [spec.externalName];
-  const hosts = outside.length ? outside : [spec.clusterIP === "None" ? "no address of its own" : spec.clusterIP];
+  const hosts = outside.length ? outside : [spec.clusterIP === "None" ? "headless" : spec.clusterIP];
   return hosts.flatMap((host) => ports.map((port) => `${host}:${port}`));
 }
 
@@ -120,20 +120,20 @@ function routesOf(ingress, service) {
       .filter((path) => leads(path.backend))
       .map((path) => ({ ...source, text: `${rule.host ?? "any host"}${path.path ?? "/"}`, address })),
   );
-  return leads(ingress.spec.defaultBackend) ? [...byRule, { ...source, text: "everything else", address }] : byRule;
+  return leads(ingress.spec.defaultBackend) ? [...byRule, { ...source, text: "default backend", address }] : byRule;
 }
 
-/** The sentence above the picture, in parts: texts, [text, mood] and [text, mood, machine]. */
+/** The summary at the top, in parts: texts, [text, mood] and [text, mood, machine]. */
 export function summary({ machines, pods, moods }) {
-  if (!machines.length && !pods.length) return ["No machine and no pod yet."];
+  if (!machines.length && !pods.length) return ["No nodes and no pods yet."];
   const carrying = machines.filter((each) => each.ready).length;
   const silent = machines.length - carrying;
   const parts = [];
   const ready = moods.find(([mood]) => mood === "ready")[1].length;
-  const on = carrying === 1 ? "one machine" : `${carrying} machines`;
-  if (ready) parts.push([`${ready === 1 ? "One pod runs" : `${ready} pods run`} on ${on}.`, "ready"]);
-  else parts.push(pods.length ? "No pod is ready." : `${on[0].toUpperCase()}${on.slice(1)}, and no pod yet.`);
-  if (silent) parts.push([`${silent === 1 ? "One machine does" : `${silent} machines do`} not answer.`, "lost", machines.find((each) => !each.ready)]);
+  const on = carrying === 1 ? "one node" : `${carrying} nodes`;
+  if (ready) parts.push([`${ready === 1 ? "One pod is" : `${ready} pods are`} running on ${on}.`, "ready"]);
+  else parts.push(pods.length ? "No pod is ready." : `${on[0].toUpperCase()}${on.slice(1)}, and no pods yet.`);
+  if (silent) parts.push([`${silent === 1 ? "One node is" : `${silent} nodes are`} not ready.`, "lost", machines.find((each) => !each.ready)]);
   for (const [mood, entries] of moods) {
     if (mood === "ready" || mood === "done" || !entries.length) continue;
     const { one, many } = MOODS[mood];

@@ -1,4 +1,4 @@
-// The changes since the page was opened, in words: pods that come, change and go, and warnings about other objects.
+// Recent activity: pods that are created, change state or are deleted, and warnings about other objects.
 
 import { arrange, byId, el } from "./dom.js";
 import { linkTo } from "./picture.js";
@@ -22,10 +22,10 @@ export function notice({ pods }, warnings, scope) {
     for (const [uid, each] of now) {
       const old = before.get(uid);
       if (!old) tell(each, each.machine ? `was created on ${each.machine}` : "was created");
-      else if (!old.machine && each.machine) tell(each, `goes to ${each.machine}`);
-      if (old && old.mood !== each.mood && each.mood !== "starting") tell(each, MOODS[each.mood].one.replace("keeps", "is"));
+      else if (!old.machine && each.machine) tell(each, `was scheduled to ${each.machine}`);
+      if (old && old.mood !== each.mood && each.mood !== "starting") tell(each, MOODS[each.mood].one);
     }
-    for (const [uid, each] of before) if (!now.has(uid)) tell({ ...each, mood: "ending" }, "is gone");
+    for (const [uid, each] of before) if (!now.has(uid)) tell({ ...each, mood: "ending" }, "was deleted");
   }
   before = now;
   before.scope = scope;
@@ -33,7 +33,7 @@ export function notice({ pods }, warnings, scope) {
   show();
 }
 
-/** Warnings about pods are in their state already. Others say, for example, why a deployment gets no pods. */
+/** Warnings about pods are already part of their status. Others report, for example, why a Deployment has no pods. */
 function tellWarnings(warnings) {
   const others = warnings.filter((each) => each.involvedObject.kind !== "Pod");
   // An event may arrive long after it happened, so its own time counts.

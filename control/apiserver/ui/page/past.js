@@ -1,4 +1,4 @@
-// The slider of time: the cluster as it was at any moment that the store still has.
+// The time slider: shows the cluster as it was at any moment that the store still has.
 
 import { arrange, byId, el, say } from "./dom.js";
 import { exactly } from "./live.js";
@@ -12,7 +12,7 @@ const REFRESH_MS = 20_000;
 let shown = null;
 /** The moment that is shown: {at, version}; null for now. */
 export const moment = () => shown;
-/** What sentences count from. */
+/** The reference time for durations. */
 export const now = () => shown?.at ?? Date.now();
 
 export class Past {
@@ -43,7 +43,7 @@ export class Past {
     setInterval(() => document.hidden || this.objects || this.#refresh(), REFRESH_MS);
   }
 
-  /** Ask how far back the slider can go, and what people did in that time. */
+  /** Fetch how far back the slider can go, and the commands that users ran in that time. */
   async #refresh() {
     try {
       const { oldestTime } = await read("/knarr/v1/moment");
@@ -58,7 +58,7 @@ export class Past {
     }
   }
 
-  /** Let the slider end now, with a mark above it for each command. Pointing at one tells it, and a click goes there. */
+  /** Extend the slider to now, with a mark for each command. Hovering over a mark shows its command; a click jumps to it. */
   #scale() {
     if (this.#isAway) return;
     this.#end = Date.now();
@@ -108,7 +108,7 @@ export class Past {
     this.slider.setAttribute("aria-valuetext", text);
     this.back.hidden = !at;
     document.body.classList.toggle("past", Boolean(at));
-    this.#tell(at && this.#commands.find((each) => this.#place(each) <= this.slider.value), "The last command: ");
+    this.#tell(at && this.#commands.find((each) => this.#place(each) <= this.slider.value), "Last command: ");
   }
 
   #tell(command, lead = "") {

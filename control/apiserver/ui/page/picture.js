@@ -1,5 +1,5 @@
-// Draws the machines and their pods. Elements stay as long as their object, so that the browser
-// animates what changes, and a thousand pods cost little.
+// Draws the node overview: nodes (ships) and their pods (crates). An element lives as long as its object, so that the
+// browser animates changes, and a thousand pods are cheap to update.
 
 import { arrange, byId, el, say, set } from "./dom.js";
 import { processors, size } from "./quantities.js";
@@ -9,10 +9,10 @@ const ROOMY = 150;
 const DENSE = 500;
 
 const crates = new Map(); // by the pod's uid
-const ships = new Map(); // by the machine's name
-let [pointed, filtered] = [null, null]; // the uids of the pods that a service, and the filter, light
+const ships = new Map(); // by the node's name
+let [pointed, filtered] = [null, null]; // the uids of the pods that a service, and the filter, highlight
 
-/** Draw a model of model.js. `usage` has what machines use now, if the cluster measures it. */
+/** Draw a model of model.js. `usage` has the current usage of nodes, if the cluster measures it. */
 export function draw(model, usage) {
   const shown = model.pods.length;
   set(document.documentElement, "data-density", shown <= ROOMY ? "roomy" : shown <= DENSE ? "dense" : "packed");
@@ -34,12 +34,12 @@ function ship(machine, usage) {
   let parts = ships.get(machine.name);
   if (!parts) {
     parts = { words: el("span", { class: "state" }), holds: new Map(), cargo: el("div", { class: "cargo" }) };
-    parts.cpu = gauge("Processor");
+    parts.cpu = gauge("CPU");
     parts.memory = gauge("Memory");
     const link = el("a", { href: `#/nodes//${encodeURIComponent(machine.name)}` }, machine.name);
     parts.root = el(
       "article",
-      { class: "ship", "aria-label": `Machine ${machine.name}` },
+      { class: "ship", "aria-label": `Node ${machine.name}` },
       el("h3", {}, link, " ", parts.words),
       parts.cargo,
       parts.empty = el("p", { class: "empty" }, "no pods"),
@@ -59,7 +59,7 @@ function ship(machine, usage) {
   return parts.root;
 }
 
-/** The pods of a machine, those of the same application together. */
+/** The pods of a node, grouped by application. */
 function drawCargo(parts, pods) {
   const apps = Map.groupBy ? Map.groupBy(pods, appKey) : grouped(pods);
   forget(parts.holds, (key) => !apps.has(key));
@@ -102,13 +102,13 @@ function crate({ pod, state }) {
   return item;
 }
 
-/** The address of an object's story on this page. */
+/** The URL of an object's details panel. */
 export function linkTo({ metadata }, kind = "pods", part = "") {
   const names = [kind, metadata.namespace ?? "", metadata.name, part].map(encodeURIComponent);
   return `#/${names.join("/").replace(/\/$/, "")}`;
 }
 
-/** The arrow keys move through the pods of a machine, which are one stop for the tab key. */
+/** The arrow keys move through the pods of a node, which are a single tab stop. */
 function walk(event) {
   const step = { ArrowRight: 1, ArrowDown: 1, ArrowLeft: -1, ArrowUp: -1 }[event.key];
   if (!step || !event.target.matches(".crate")) return;
@@ -121,7 +121,7 @@ function walk(event) {
   next.focus();
 }
 
-/** A bar for what is used now, with a mark at what pods have reserved. */
+/** A bar for the current usage, with a mark at the sum of the pods' requests. */
 function gauge(name) {
   const [used, kept, text] = [el("i", { class: "used" }), el("i", { class: "kept" }), el("span")];
   return {
@@ -130,8 +130,8 @@ function gauge(name) {
       if (!all) return;
       used.style.width = `${Math.min(100, (100 * (now ?? 0)) / all)}%`;
       kept.style.width = `${Math.min(100, (100 * reserved) / all)}%`;
-      const part = now === undefined ? `${write(reserved)} of ${write(all)} reserved` : `${write(now)} of ${write(all)} used`;
-      say(text, now !== undefined && reserved ? `${part}, ${write(reserved)} reserved` : part);
+      const part = now === undefined ? `${write(reserved)} of ${write(all)} requested` : `${write(now)} of ${write(all)} used`;
+      say(text, now !== undefined && reserved ? `${part}, ${write(reserved)} requested` : part);
     },
   };
 }
@@ -155,7 +155,7 @@ export function highlight(uids) {
   for (const [uid, item] of crates) item.classList.toggle("chosen", Boolean(marked?.has(uid)));
 }
 
-/** Set the pods that pass the filter; null without a filter. */
+/** Set the pods that match the filter; null without a filter. */
 export function light(uids) {
   filtered = uids;
   highlight(pointed);

@@ -1,15 +1,15 @@
-// Kubernetes' quantities as numbers, and numbers as people write them. Pure.
+// Kubernetes' quantities as numbers, and human-readable formats for numbers. Pure.
 
 const UNITS = { n: 1e-9, u: 1e-6, m: 1e-3, "": 1, k: 1e3, M: 1e6, G: 1e9, T: 1e12, P: 1e15, E: 1e18 };
 const BINARY = { Ki: 2 ** 10, Mi: 2 ** 20, Gi: 2 ** 30, Ti: 2 ** 40, Pi: 2 ** 50, Ei: 2 ** 60 };
 
-/** "250m" is 0.25 and "1Gi" 1073741824. Nothing is 0. */
+/** "250m" is 0.25 and "1Gi" 1073741824. A missing quantity is 0. */
 export function number(quantity) {
   const [, digits, unit] = /^([-+.\d]+(?:[eE][-+]?\d+)?)([A-Za-z]*)$/.exec(String(quantity ?? "0")) ?? [null, "0", ""];
   return Number(digits) * (BINARY[unit] ?? UNITS[unit] ?? 1);
 }
 
-/** "0.25", "12": a number of processors. */
+/** "0.25", "12": a number of CPUs. */
 export function processors(count) {
   if (count === 0) return "0";
   return count < 0.01 ? "under 0.01" : String(Number(count.toPrecision(count < 1 ? 2 : 3)));
@@ -45,7 +45,7 @@ export function listed(texts) {
   return texts.length < 2 ? (texts[0] ?? "") : `${texts.slice(0, -1).join(", ")} and ${texts.at(-1)}`;
 }
 
-/** What a pod reserves on its machine: {cpu, memory}. */
+/** The effective requests of a pod: {cpu, memory}. */
 export function reserved(pod) {
   const total = { cpu: 0, memory: 0 };
   const of = (container, name) => number(container.resources?.requests?.[name]);

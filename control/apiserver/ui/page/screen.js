@@ -1,7 +1,7 @@
-// The screen of a terminal: what programs write for a VT100 or xterm becomes lines of characters, and those elements.
+// A terminal emulator: converts VT100 and xterm output to lines of characters, and renders them as elements.
 //
-// It knows what shells, editors and programs like less and top use: cursor, colours, scroll regions, the second screen.
-// It does not know the mouse, double-width characters, changeable tab stops, and blinking.
+// It supports what shells, editors, less and top use: the cursor, colors, scroll regions and the alternate screen.
+// It does not support the mouse, double-width characters, custom tab stops or blinking.
 
 import { arrange, el } from "./dom.js";
 
@@ -13,7 +13,7 @@ const TOKEN =
 const BOXES = Object.fromEntries([..."jklmnqtuvwxa~f"].map((key, place) => [key, [..."┘┐┌└┼─├┤┴┬│▒·°"][place]]));
 
 export class Screen {
-  /** What the program has asked for: arrow keys as SS3, marked pastes. */
+  /** The modes that the program has enabled: arrow keys as SS3, bracketed paste. */
   modes = { keys: false, paste: false };
   #rest = "";
   #past = [];
@@ -31,7 +31,7 @@ export class Screen {
     [this.top, this.bottom] = [0, rows - 1];
   }
 
-  /** Take what the program wrote. A sequence may come in several parts. */
+  /** Process the program's output. A sequence may arrive in several parts. */
   write(text) {
     text = this.#rest + text;
     let done = 0;
@@ -53,7 +53,7 @@ export class Screen {
     else if (set === "(") this.#hasBoxes = charset === "0";
   }
 
-  /** Change the size. Lines that no longer fit go to the past. */
+  /** Change the size. Lines that no longer fit move to the scrollback. */
   resize(columns, rows) {
     while (this.lines.length > rows) {
       if (this.y < this.lines.length - 1) this.lines.pop();
@@ -73,7 +73,7 @@ export class Screen {
     return texts.filter(Boolean).slice(-count).join("\n");
   }
 
-  /** Show the screen in `root`, below the lines that have left it. Only lines that have changed are made again. */
+  /** Show the screen in `root`, below the scrollback. Only lines that have changed are rendered again. */
   draw(root) {
     if (!this.parts || this.parts.root !== root) {
       const [past, now, cursor] = ["past", "now", "cursor"].map((name) => el("div", { class: name }));
@@ -278,7 +278,7 @@ export class Screen {
   }
 }
 
-/** The element of a line, made again if the line has changed. Neighbours of the same style are one piece. */
+/** The element of a line, rebuilt if the line has changed. Adjacent cells of the same style are merged. */
 function elementOf(line) {
   if (line.element) return line.element;
   const pieces = [];

@@ -1,13 +1,13 @@
 // The signed-in user, and all requests to the cluster.
 //
-// The address that `ctl ui` opens ends in "#SECRET". The secret becomes a ticket and a token here, once. Both stay in the
-// tabs of this page: they are in no cookie, so no other page can make this browser use them. The token ends when the API
-// server restarts, and the ticket then gets a new one.
+// The URL that `ctl ui` opens ends in "#SECRET". The secret is exchanged once for a ticket and a token. Both stay in the
+// UI's tabs: they are not cookies, so no other site can make this browser use them. The token becomes invalid when the
+// API server restarts, and the ticket is then exchanged for a new one.
 
 const KEY = "knarr-session";
 const BEARER = "base64url.bearer.authorization.k8s.io.";
 
-/** Told when the session has ended: `addEventListener("ended", ...)`. */
+/** Notified when the session has ended: `addEventListener("ended", ...)`. */
 export const session = new EventTarget();
 
 const TABS_MS = 3000;
@@ -24,12 +24,12 @@ export class Refused extends Error {
   }
 }
 
-/** No answer came. */
+/** The server did not respond. */
 export class Lost extends Error {}
 
-/** Use the secret in the address, or the session of this or another tab. Returns {user, namespace}; throws Refused, Lost. */
+/** Use the secret in the URL, or the session of this or another tab. Returns {user, namespace}; throws Refused, Lost. */
 export async function signIn() {
-  const tabs = new BroadcastChannel(KEY); // a new tab asks the others for the session; only this origin hears it
+  const tabs = new BroadcastChannel(KEY); // a new tab asks the others for the session; only this origin receives it
   tabs.addEventListener("message", ({ data }) => !data && signedIn && tabs.postMessage(signedIn));
   const [secret, ...rest] = location.hash.slice(1).split("&");
   if (secret && !secret.startsWith("/") && secret !== "picture") {
@@ -70,10 +70,10 @@ function renew() {
 function remember(value) {
   signedIn = value;
   try {
-    if (value) sessionStorage.setItem(KEY, JSON.stringify(value)); // so that the tab can be loaded again
+    if (value) sessionStorage.setItem(KEY, JSON.stringify(value)); // so that the tab can be reloaded
     else sessionStorage.removeItem(KEY);
   } catch {
-    // the browser stores nothing: the session lasts until the tab is loaded again
+    // storage is unavailable: the session lasts until the tab is reloaded
   }
 }
 
@@ -99,12 +99,12 @@ async function reach(path, options) {
     answer = await send().catch((err) => (options.method ? Promise.reject(err) : send()));
   } catch (err) {
     if (err.name === "AbortError") throw err;
-    throw new Lost("The cluster does not answer.");
+    throw new Lost("The cluster is not responding.");
   }
   if (answer.ok) return answer;
   const isText = answer.headers.get("Content-Type")?.startsWith("text/plain");
   const status = isText ? { message: await answer.text() } : await answer.json().catch(() => ({}));
-  throw new Refused(answer.status, status.message ?? `The cluster answered with the code ${answer.status}.`);
+  throw new Refused(answer.status, status.message ?? `The cluster responded with status ${answer.status}.`);
 }
 
 /** A request to the cluster. Throws Refused, Lost. */
@@ -113,12 +113,12 @@ export async function ask(path, { headers = {}, ...options } = {}) {
   try {
     return await send().catch((err) => (err.code === 401 && signedIn ? renew().then(send) : Promise.reject(err)));
   } catch (err) {
-    if (err.code === 401) end("Your session has ended.");
+    if (err.code === 401) end("Your session has expired.");
     throw err;
   }
 }
 
-/** The answer to a request, from JSON. */
+/** The parsed JSON response to a request. */
 export async function read(path, options) {
   return (await ask(path, options)).json();
 }

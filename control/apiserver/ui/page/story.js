@@ -1,4 +1,4 @@
-// The panel with one object's story. The address says which: #/pods/NAMESPACE/NAME, or #/.../NAME/log and the like.
+// The details panel (story) of one object. The URL selects it: #/pods/NAMESPACE/NAME, or for example #/.../NAME/log.
 // While the slider is in the past, so is everything here.
 
 import { el, say } from "./dom.js";
@@ -14,12 +14,12 @@ import { Terminal } from "./terminal.js";
 import { Reasons } from "./why.js";
 
 const WITHOUT_LOG = ["nodes", "ingresses", "cronjobs", "gatewayclasses", "gateways", "httproutes", "grpcroutes"];
-const PARTS = { "": "Story", log: "Log", terminal: "Terminal", yaml: "YAML" };
+const PARTS = { "": "Overview", log: "Log", terminal: "Terminal", yaml: "YAML" };
 
 export class Story {
   #target = null; // {plural, namespace, name, part, container, previous}
   #moment = null; // for which the lists below were made
-  #own = null; // a list with only this object, for kinds that the picture does not watch
+  #own = null; // a list with only this object, for kinds that the main view does not watch
   #events = null;
   #reasons = null;
   #last = null; // the object as it was last seen: it may be gone
@@ -35,7 +35,7 @@ export class Story {
     });
   }
 
-  /** Show what the address names. */
+  /** Show the object that the URL names. */
   route() {
     const [start, plural, namespace, name, part = "", container, previous] = location.hash.split("/").map(decodeURIComponent);
     const wanted = start === "#" && plural in VERSIONS && name && part in PARTS ? { plural, namespace, name, part, container, previous: Boolean(previous) } : null;
@@ -88,7 +88,7 @@ export class Story {
     const parts = Object.entries(PARTS).filter(([each]) => has[each] ?? true);
     this.title = el("h2", { id: "story-title", tabindex: "-1" }, name);
     this.body = el("div", { class: "part" });
-    const kind = plural === "nodes" ? "machine" : singularOf(plural);
+    const kind = singularOf(plural);
     const when = moment() && el("b", {}, `, as it was at ${new Date(moment().at).toLocaleTimeString("en-GB")}`);
     this.root.replaceChildren(
       el("a", { class: "close", href: "#", "aria-label": "Close" }, "×"),
@@ -96,7 +96,7 @@ export class Story {
       this.title,
       el(
         "nav",
-        { "aria-label": "Parts of the story" },
+        { "aria-label": "Tabs" },
         parts.map(([each, word]) =>
           el("a", { href: linkTo(object, plural, each), "aria-current": each === part && "page" }, word),
         ),
@@ -122,17 +122,17 @@ export class Story {
     this.#last = object ?? this.#last;
     const source = this.#own ?? this.lists[this.#target.plural];
     if (!this.#last) {
-      const why = source.state === "loading" ? "Looking …" : source.state === "refused" ? source.why : `There ${moment() ? "was none with this name at that time" : "is none with this name"}.`;
+      const why = source.state === "loading" ? "Loading …" : source.state === "refused" ? source.why : `No object with this name ${moment() ? "existed at that time" : "exists"}.`;
       return this.#tell(null, why);
     }
     const { part } = this.#target;
     this.#reasons.follow(this.#last.metadata.resourceVersion);
-    if (part === "") this.#tell(this.#last, isGone ? "It is gone. This is how it was last seen." : "", isGone);
+    if (part === "") this.#tell(this.#last, isGone ? "The object was deleted. This is its last known state." : "", isGone);
     else if (part === "yaml") this.#isDrawn || this.#yaml();
-    else if (part === "terminal" && (moment() || this.#target.plural !== "pods")) this.#remark("Only a pod of the present has a terminal.");
+    else if (part === "terminal" && (moment() || this.#target.plural !== "pods")) this.#remark("A terminal is available only for pods, and not in the past.");
     else if (part === "terminal") this.#part ??= new Terminal(this.body, this.#last);
     else if (this.#part || this.#pods().length) this.#part ??= new Log(this.body, () => this.#pods(), this.#target);
-    else this.#remark("It has no pod, so there is no log.");
+    else this.#remark("There are no pods, so there are no logs.");
   }
 
   /** The object if it is a pod, or else its pods. */
@@ -175,5 +175,5 @@ function onlyItem(list) {
   return /^kind: /m.test(item) ? item : type + item;
 }
 
-/** Events of a machine carry its name in place of its uid. */
+/** Events of a node carry its name in place of its uid. */
 const isAbout = ({ involvedObject }, { metadata }) => [metadata.uid, metadata.name].includes(involvedObject.uid);

@@ -22,7 +22,7 @@ export class Terminal {
       { class: "tools" },
       this.container.root,
       el("label", {}, "Command ", this.command),
-      el("button", {}, "Start again"),
+      el("button", {}, "Run again"),
       el("span", { class: "remark" }, "Ctrl+Shift+E leaves the terminal"),
     );
     form.addEventListener("submit", (event) => {
@@ -42,7 +42,7 @@ export class Terminal {
     this.observer = new ResizeObserver(() => this.#fit());
     this.observer.observe(this.box);
     if (hasSockets()) this.#start();
-    else say(this.state, "This browser has no WebSocket, which a terminal needs. In your own terminal: ctl exec -it " + pod.metadata.name + " -- sh");
+    else say(this.state, "This browser does not support WebSockets, which the terminal needs. In your own terminal, run: ctl exec -it " + pod.metadata.name + " -- sh");
   }
 
   close() {
@@ -77,7 +77,7 @@ export class Terminal {
     };
     socket.onclose = () => {
       if (this.#socket !== socket) return;
-      say(this.state, farewell || "The connection has ended. Is the container running, and may you start programs in it?");
+      say(this.state, farewell || "The connection was closed. Check that the container is running and that you have permission to exec into it.");
     };
   }
 
@@ -101,7 +101,7 @@ export class Terminal {
     this.#send(code);
   }
 
-  /** What no key event had: input methods, and the keyboards of phones. */
+  /** Input without a key event: input methods, and the keyboards of phones. */
   #typed() {
     this.#send(this.keys.value.replaceAll("\n", "\r"));
     this.keys.value = "";
@@ -122,7 +122,7 @@ export class Terminal {
     this.#socket.send(message);
   }
 
-  /** Tell the program how many characters fit. */
+  /** Send the terminal size to the program. */
   #fit() {
     const probe = el("span", { class: "row" }, "m".repeat(10));
     this.rows.append(probe);
@@ -140,11 +140,11 @@ export class Terminal {
   }
 }
 
-/** How a program ended, from the Status that closes the stream. */
+/** Describe how a command exited, from the Status that closes the stream. */
 function ending(text) {
   const status = JSON.parse(text);
-  if (status.status === "Success") return "The program has ended.";
+  if (status.status === "Success") return "The command has exited.";
   const code = status.details?.causes?.find((each) => each.reason === "ExitCode")?.message;
-  if (code === "127") return "The container has no such program. Try another command.";
-  return code ? `The program has ended with exit code ${code}.` : status.message;
+  if (code === "127") return "The command was not found in the container. Try another one.";
+  return code ? `The command has exited with code ${code}.` : status.message;
 }

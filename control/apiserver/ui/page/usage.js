@@ -1,5 +1,4 @@
-// The resource usage of machines and pods, asked of the cluster's metrics API from time to time, with the last minutes
-// for charts.
+// The resource usage of nodes and pods, polled from the cluster's metrics API. The last minutes are kept for charts.
 
 import { number } from "./quantities.js";
 import { read } from "./session.js";

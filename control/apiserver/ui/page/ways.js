@@ -1,4 +1,4 @@
-// The services: where each is reached, and which pods answer. Pointing at one marks its pods in the picture.
+// The list of services, with their addresses and endpoints. Hovering over one highlights its pods in the node overview.
 
 import { arrange, byId, el, say } from "./dom.js";
 import { count } from "./quantities.js";
@@ -35,25 +35,25 @@ function way(each) {
   }
   say(parts.addresses, each.addresses.join(", "));
   say(parts.answer, answers(each));
-  parts.root.classList.toggle("mute", answers(each).startsWith("nobody"));
+  parts.root.classList.toggle("mute", answers(each).startsWith("no endpoints"));
   return parts.root;
 }
 
 const routeLink = ({ object, plural, text, address }, index, all) =>
   el("span", {}, el("a", { href: linkTo(object, plural), title: address ? `at ${address}` : "has no address yet" }, text), index < all.length - 1 ? ", " : " → ");
 
-/** The cluster's DNS, its Ingresses and Gateways have no pods: the proxy of each machine answers. */
+/** The cluster's DNS, its Ingresses and Gateways have no pods: the proxy of each node serves them. */
 export const isBuiltIn = ({ metadata, spec }) =>
   !spec.selector && (metadata.namespace === "kube-system" || metadata.labels?.["app.kubernetes.io/managed-by"] === "knarr-gateway");
 
-/** Who answers at a service, in words. */
+/** A summary of a service's endpoints. */
 export function answers({ answering, silent, others, service }) {
-  if (service.spec.type === "ExternalName") return "leads out of the cluster";
+  if (service.spec.type === "ExternalName") return "external name";
   const parts = [];
-  if (answering.size) parts.push(answering.size === 1 ? "one pod answers" : `${answering.size} pods answer`);
-  if (others) parts.push(`${count(others, "address", "addresses")} outside the pods`);
+  if (answering.size) parts.push(count(answering.size, "ready pod"));
+  if (others) parts.push(count(others, "non-pod endpoint"));
   if (silent.size) parts.push(`${silent.size} not ready`);
   if (parts.length) return parts.join(", ");
-  if (isBuiltIn(service)) return "every machine answers";
-  return service.spec.selector ? "nobody answers: no pod has its labels" : "nobody answers";
+  if (isBuiltIn(service)) return "served by every node";
+  return service.spec.selector ? "no endpoints: no pod matches its selector" : "no endpoints";
 }

@@ -1,4 +1,4 @@
-// The reasons that the cluster itself gives for an object's state, what to try next, and who changed it.
+// The server's explanation of an object's state, the suggested next steps, and the object's change history.
 
 import { command } from "./actions.js";
 import { el } from "./dom.js";
@@ -11,7 +11,7 @@ import { read } from "./session.js";
 const PAUSE_MS = 2000;
 const STALE_MS = 10_000; // the reasons also depend on other objects, on logs and on traffic
 
-/** Asks again when the object has changed. `answer` has {why, history, trace, tree}, or what there is of them.
+/** Refetches when the object has changed. `answer` has those of {why, history, trace, tree} that are available.
  * The cluster explains only the present, so a moment of the past has just the history up to it. */
 export class Reasons {
   answer = {};
@@ -48,11 +48,11 @@ export class Reasons {
       this.answer = { ...this.answer, [name]: reply };
       this.changed();
     });
-    await Promise.allSettled(work); // another cluster, or a user without the right, has none of them
+    await Promise.allSettled(work); // another cluster, or a user without the permission, has none of them
   }
 }
 
-/** The reasons as a list. Reasons of reasons are folded away, but for the clients of a service. */
+/** The reasons as a list. Nested reasons are collapsed, except for the clients of a service. */
 export function reasons({ why }) {
   if (!why?.reasons.length) return null;
   const item = ({ text, because, object }) => {
@@ -74,12 +74,12 @@ export function steps({ why }) {
     return el("li", {}, ...command(text), el("br"), purpose);
   };
   const pod = [why.cause, why.object].find((each) => each?.kind === "Pod");
-  const runs = pod && why.summary.includes(`Pod ${pod.name} runs`);
-  const terminal = runs && el("li", {}, el("a", { class: "button", href: linkTo({ metadata: pod }, "pods", "terminal") }, "Terminal"), " look inside");
+  const runs = pod && ["runs", "is running"].some((verb) => why.summary.includes(`Pod ${pod.name} ${verb}`));
+  const terminal = runs && el("li", {}, el("a", { class: "button", href: linkTo({ metadata: pod }, "pods", "terminal") }, "Terminal"), " open a shell in the container");
   return el("div", { class: "next" }, el("b", {}, "Next"), el("ul", {}, why.next.map(step), terminal));
 }
 
-/** [label, address] of the part of this page that shows what a command would print. */
+/** [label, URL] of the part of the UI that shows what a command would print. */
 function shownHere(text) {
   const [, verb, kind = "pod", name, flags] = /^ctl (logs|get|why|describe) (?:(\w+)\/)?([-\w.]+)((?: [-\w.]+)*)$/.exec(text) ?? [];
   if (!verb || !(pluralOf(kind) in VERSIONS) || (verb === "get" && !(text.includes("/") && flags.endsWith("-o yaml")))) return null;
@@ -90,7 +90,7 @@ function shownHere(text) {
   return verb === "get" ? ["YAML", link("yaml")] : verb === "describe" && kind === "pod" ? ["YAML", link("yaml")] : [`Open ${kind}`, link("")];
 }
 
-/** What each service did for the object, and how long it took: a bar for each, on one line of time. */
+/** What each service did for the object, and how long it took: a bar for each, on one timeline. */
 export function timeline({ trace }) {
   if (!trace?.spans.length) return null;
   const end = Math.max(...trace.spans.map((each) => each.offsetSeconds + each.seconds));
@@ -101,7 +101,7 @@ export function timeline({ trace }) {
     const time = seconds < 1 ? `${Math.round(seconds * 1000)} ms` : `${seconds.toFixed(1)} s`;
     return el("li", { class: isError && "warning" }, el("b", {}, service), ` ${name} `, el("span", {}, time), el("span", { class: "lane", "aria-hidden": "true" }, bar));
   };
-  const title = `Step by step: ${end < 1 ? `${Math.round(end * 1000)} ms` : `${end.toFixed(1)} s`}`;
+  const title = `Timeline: ${end < 1 ? `${Math.round(end * 1000)} ms` : `${end.toFixed(1)} s`}`;
   return el("details", {}, el("summary", {}, title), el("ol", { class: "spans" }, trace.spans.map(row)));
 }
 
@@ -114,7 +114,7 @@ export function tree({ tree: found }) {
     const text = [`${relation} ${object.kind.toLowerCase()} `, el("a", link, object.name), ` ${state}`];
     return el("li", { class: isProblem && "warning" }, el("span", {}, text), children.length > 0 && el("ul", {}, children.map(branch)));
   };
-  return el("div", {}, el("h3", {}, "Leads to"), el("ul", { class: "tree" }, found.root.children.map(branch)));
+  return el("div", {}, el("h3", {}, "Related objects"), el("ul", { class: "tree" }, found.root.children.map(branch)));
 }
 
 /** Who changed the object, and how. */
@@ -125,7 +125,7 @@ export function changes({ history }) {
       "li",
       {},
       el("time", { datetime: time }, `${duration(now() - Date.parse(time))} ago`),
-      el("span", {}, el("b", {}, program || user || "somebody"), el("br"), all.map((text) => [text, el("br")]).flat()),
+      el("span", {}, el("b", {}, program || user || "unknown"), el("br"), all.map((text) => [text, el("br")]).flat()),
     );
-  return el("details", {}, el("summary", {}, "Changes, and who made them"), el("ol", { class: "events" }, history.versions.map(item)));
+  return el("details", {}, el("summary", {}, "Change history"), el("ol", { class: "events" }, history.versions.map(item)));
 }
