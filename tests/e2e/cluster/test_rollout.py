@@ -94,5 +94,5 @@ def test_a_paused_deployment_waits(rolled: Any) -> None:
 
 
 def test_a_rollout_that_cannot_proceed_is_reported(rolled: Any) -> None:
-    assert "cannot be rolled out so" in rolled.run("rollout", "history", "rc/x").stderr
+    assert "does not support this rollout command" in rolled.run("rollout", "history", "rc/x").stderr
     assert 'deployments.apps "nothing" not found' in rolled.run("rollout", "status", "deploy/nothing").stderr

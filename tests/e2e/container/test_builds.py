@@ -33,7 +33,7 @@ RUN --mount=type=secret,id=s --mount=target=/context echo left > half-done && ca
     (tmp_path / "s").write_text("hidden")
     words = ("image", "build", "--on-error=shell", "-t", "broken", "--secret", f"id=s,src={tmp_path / 's'}", context)
     with terminal(*node.flags, *words) as user:
-        user.until(b"You are in what the failed step left")
+        user.until(b"You are in a shell in the failed step")
         user.type(b"echo $WHO in $PWD has $(busybox cat half-done /ctx/a /context/a /run/secrets/s); exit 3\r")
         user.until(b"me in /work has left AAhidden")
         assert user.end() == 1

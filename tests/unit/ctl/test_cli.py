@@ -118,13 +118,15 @@ def test_a_kind_is_no_command(ctl: Ctl) -> None:
 
 def test_a_file_without_its_flag_is_reported(ctl: Ctl) -> None:
     for command in ("apply", "replace"):
-        assert "name files with -f, as -f app.yaml" in ctl(command, "app.yaml").stderr
+        assert "specify files with -f, as in -f app.yaml" in ctl(command, "app.yaml").stderr
 
 
 def test_a_socket_of_root_is_no_missing_runtime(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     (tmp_path / "cri.sock").touch()
     monkeypatch.setattr(os, "access", lambda path, mode: False)
-    assert f"you may not use {tmp_path}/cri.sock: run it with sudo" in unreachable(f"unix://{tmp_path}/cri.sock", "")
+    assert f"permission denied for {tmp_path}/cri.sock: run it with sudo" in unreachable(
+        f"unix://{tmp_path}/cri.sock", ""
+    )
 
 
 def test_unknown_flag_is_reported_and_exits_1(ctl: Ctl) -> None:
@@ -137,7 +139,7 @@ def test_without_a_cluster_every_verb_says_what_to_run(ctl: Ctl, tmp_path: Path)
     assert outcome.code == 1
     assert outcome.stderr == (
         f"error: no cluster is up: {tmp_path}/state/config does not exist; start one with "
-        f"'ctl --state-dir {tmp_path}/state up', or name one with --config\n"
+        f"'ctl --state-dir {tmp_path}/state up', or specify one with --config\n"
     )
 
 
@@ -177,7 +179,7 @@ def test_a_server_that_does_not_answer_is_named(ctl: Ctl) -> None:
         (("get", "pods", "x", "-A"), "a resource cannot be retrieved by name across all namespaces"),
         (("create",), "must specify one of -f and -k, or a kind"),
         (("create", "pod", "x"), 'unknown command "pod" for "ctl create"'),
-        (("create", "-f", "x", "deployment"), "-f goes after deployment, or without it"),
+        (("create", "-f", "x", "deployment"), "-f must follow deployment, or be used without it"),
         (("create", "deployment", "x", "--image=a", "--image=b", "--", "c"), "multiple --image options and command"),
         (("create", "role", "x", "--verb=get", "--resource=pds"), "did you mean pods?"),
         (("create", "service", "clusterip", "x", "--tcp=http"), '--tcp "http" is not of the form PORT[:TARGET]'),
@@ -185,7 +187,7 @@ def test_a_server_that_does_not_answer_is_named(ctl: Ctl) -> None:
         (("set", "image", "deploy/x", "a="), '"a" needs an image'),
         (("taint", "nodes", "x", "a=b:Never"), "effects are NoSchedule, PreferNoSchedule, NoExecute"),
         (("cp", "a", "b"), "one of source and target must be a remote file specification"),
-        (("drain",), "name the nodes"),
+        (("drain",), "specify either node names"),
         (("get", "pods", "--watch=maybe"), 'invalid argument "maybe" for "--watch"'),
         (("apply",), "must specify one of -f and -k"),
         (("delete", "pods"), "no name was specified"),
@@ -333,12 +335,12 @@ def test_up_refuses_a_node_name_that_is_none(ctl: Ctl, monkeypatch: pytest.Monke
     [
         (
             PermissionError(13, "Permission denied", "/x/ca.crt"),
-            f"error: you may not use /x/ca.crt: run it with sudo, as {with_sudo(['...'])}",
+            f"error: permission denied for /x/ca.crt: run it with sudo, as {with_sudo(['...'])}",
         ),
         (
             errors.Unavailable("what answers at x does not speak gRPC"),
             "Unable to connect to the server: what answers at x does not speak gRPC\n"
-            "If it is another Kubernetes cluster, name its context in kubectl's config with --context.",
+            "If it is another Kubernetes cluster, select its kubeconfig context with --context.",
         ),
         (FileNotFoundError(2, "No such file or directory", "/x"), "error: /x: No such file or directory"),
         (KeyError("bug"), None),
@@ -393,7 +395,7 @@ def test_a_store_that_does_not_answer_is_named_with_what_to_do(ctl: Ctl) -> None
         endpoint = f"http://127.0.0.1:{probe.getsockname()[1]}"
         outcome = ctl("--endpoints", endpoint, "store", "get", "/x")
     assert outcome.code == 1
-    assert outcome.stderr.startswith(f"error: the store does not answer at {endpoint} (Connection refused): ")
+    assert outcome.stderr.startswith(f"error: the store does not respond at {endpoint} (Connection refused): ")
     assert "'ctl up' starts" in outcome.stderr
 
 

@@ -23,7 +23,7 @@ def test_only_line_ends_end_a_line() -> None:
     assert list(env_lines("A=1\u20282\x0b3\x854".encode())) == ["A=1\u20282\x0b3\x854"]
 
 
-@pytest.mark.parametrize(("data", "text"), [(b"A=1\nB=\xff\n", "line 2 is no text"), (b"\xff\xfeA", "UTF-16")])
+@pytest.mark.parametrize(("data", "text"), [(b"A=1\nB=\xff\n", "line 2 is not valid UTF-8"), (b"\xff\xfeA", "UTF-16")])
 def test_a_file_that_is_not_text_is_reported(data: bytes, text: str) -> None:
     with pytest.raises(ValueError, match=text):
         list(env_lines(data))
@@ -46,7 +46,7 @@ def test_a_bare_name_takes_its_value_from_the_environment(tmp_path: Path, monkey
 @pytest.mark.parametrize(
     ("text", "docker", "kubectl"),
     [
-        ("export A=1", "variable 'export A' contains whitespaces: leave the 'export' out", '"export A" is not a valid'),
+        ("export A=1", "variable 'export A' contains whitespaces: remove the 'export'", '"export A" is not a valid'),
         ("A = 1", "variable 'A ' contains whitespaces$", '"A " is not a valid key name'),
         ("=1", "no variable name on line '=1'", '"" is not a valid key name'),
     ],
@@ -62,5 +62,5 @@ def test_each_tool_refuses_names_in_its_words(tmp_path: Path, text: str, docker:
 def test_digits_begin_names_for_docker_alone(tmp_path: Path) -> None:
     path = saved(tmp_path, "1A=1")
     assert flags.parse_env([], [path], {}) == ["1A=1"]
-    with pytest.raises(CtlError, match="of which no digit comes first"):
+    with pytest.raises(CtlError, match="must not start with a digit"):
         entries((), (), [str(path)])

@@ -357,7 +357,7 @@ def test_a_user_who_may_not_read_the_clusters_config_uses_the_context_from_up(
         return read_config(path)
 
     monkeypatch.setattr("ctl.connecting.contexts.read_config", read)
-    with pytest.raises(NoCluster, match=r"you may not read the config .*: run sudo"):
+    with pytest.raises(NoCluster, match=r"permission denied reading the config .*: run sudo"):
         server()
     (files / "home/.kube/config").write_text((files / "prod").read_text())
     tell(files / "state", keep_context=True)
@@ -372,7 +372,7 @@ def test_without_a_local_cluster_the_users_own_config_counts(files: Path) -> Non
     (files / "home/.kube/config").write_text((files / "far").read_text())
     assert server() == "far.test:7443"
     (files / "home/.kube/config").write_text((files / "prod").read_text())
-    with pytest.raises(CtlError, match="to use it, name it with --context prod"):
+    with pytest.raises(CtlError, match="to use it, specify --context prod"):
         server()
     assert server(context_name="prod") == "https://prod.test:6443"
     assert server(server="127.0.0.1:1") == "127.0.0.1:1"

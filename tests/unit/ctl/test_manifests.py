@@ -59,11 +59,11 @@ def test_doubtful_fields_are_refused_by_default(tmp_path: Path, capsys: pytest.C
 def test_a_kustomization_is_no_manifest(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     text = "apiVersion: kustomize.config.k8s.io/v1beta1\nkind: Kustomization\nresources: [a.yaml]\n"
     (tmp_path / "kustomization.yaml").write_text(text)
-    with pytest.raises(CtlError, match=r"kustomization\.yaml is a kustomization: name its directory with -k"):
+    with pytest.raises(CtlError, match=r"kustomization\.yaml is a kustomization: specify its directory with -k"):
         read_objects([str(tmp_path)])
     (tmp_path / "a.yaml").write_text("apiVersion: v1\nkind: Namespace\nmetadata: {name: a}\n")
     assert [obj.metadata.name for obj in read_objects([str(tmp_path)])] == ["a"]
-    assert "has a kustomization, which only -k follows" in capsys.readouterr().err
+    assert "has a kustomization, which only -k applies" in capsys.readouterr().err
 
 
 def test_a_server_that_does_not_answer_is_named(monkeypatch: pytest.MonkeyPatch) -> None:

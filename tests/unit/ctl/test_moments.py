@@ -33,7 +33,7 @@ def test_a_moment(text: str, field: str, value: object) -> None:
 
 @pytest.mark.parametrize("text", ["tomorrow", "10 x", "25:00", "-5m", "ago", "2026-13-01"])
 def test_no_moment(text: str) -> None:
-    with pytest.raises(CtlError, match="is no moment: write"):
+    with pytest.raises(CtlError, match="is not a valid time: use"):
         parse_moment(text, NOW)
 
 

@@ -35,8 +35,8 @@ def test_all_is_every_kind_of_that_category() -> None:
     ("words", "message"),
     [
         (["pds"], 'the server doesn\'t have a resource type "pds"'),
-        (["web"], 'resource type "web"; name an object with its type, as pod/web'),
-        (["app.yaml"], "name files with -f, as -f app.yaml"),
+        (["web"], 'resource type "web"; specify an object with its type, as in pod/web'),
+        (["app.yaml"], "specify files with -f, as in -f app.yaml"),
         (["po/a", "b"], "no need to specify a resource type as a separate argument"),
         (["po/"], "not of the form TYPE/NAME"),
         ([], "Required resource not specified"),

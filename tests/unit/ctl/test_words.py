@@ -101,7 +101,7 @@ def test_a_flag_can_be_turned_off_by_a_variable(monkeypatch: pytest.MonkeyPatch)
         ("probe x --tyt", "No such option '--tyt'; did you mean --tty?"),
         ("probe x -ix", "No such option '-x'"),
         ("probe x --output", "Option '--output' requires an argument"),
-        ("probe x --tty=maybe", 'invalid argument "maybe" for "--tty": it is true or false'),
+        ("probe x --tty=maybe", 'invalid argument "maybe" for "--tty": must be true or false'),
         ("probe x --count=many", "Invalid value for '--count': 'many' is not a valid integer"),
         ("probe x --dry-run=no", "Invalid value for '--dry-run': 'no' is not one of 'none', 'client', 'server'"),
         ("try", "Missing argument 'FIRST'"),

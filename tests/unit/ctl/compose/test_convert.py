@@ -57,8 +57,8 @@ def test_each_part_of_a_project_becomes_a_valid_object(project):
 def test_what_is_left_out_or_renamed_has_a_note(project):
     notes = "\n".join(Conversion(project(SHOP, FILES)).notes)
     for words in (
-        "left out: ulimits",
-        "left out: user postgres",
+        "omitted: ulimits",
+        "omitted: user postgres",
         "call it my-db",
         "port 9000",
         "src is mounted from the node",
@@ -67,7 +67,7 @@ def test_what_is_left_out_or_renamed_has_a_note(project):
 
 
 def test_two_services_with_one_name_in_the_cluster_are_refused(project):
-    with pytest.raises(CtlError, match="would have the name a-b"):
+    with pytest.raises(CtlError, match="would be named a-b"):
         Conversion(project("services: {a_b: {image: a}, a-b: {image: b}}"))
 
 

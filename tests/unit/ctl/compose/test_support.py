@@ -211,10 +211,10 @@ def test_convert_names_the_keys_of_resources_and_the_options_that_it_omits(proje
         volumes: {data: {driver_opts: {type: nfs}}}
     """
     assert sorted(convert.Conversion(project(text)).notes) == [
-        "a: left out: the mount of type image at /b",
-        "a: left out: the option noexec of the tmpfs /run",
-        "a: left out: the security_opt seccomp=unconfined",
-        "volume data: left out: driver_opts",
+        "a: omitted: the mount of type image at /b",
+        "a: omitted: the option noexec of the tmpfs /run",
+        "a: omitted: the security_opt seccomp=unconfined",
+        "volume data: omitted: driver_opts",
     ]
 
 

@@ -44,7 +44,7 @@ def test_an_error_within_a_stream_is_raised() -> None:
 
 @pytest.mark.parametrize("data", [CHUNKED + b"2\r\nab\r\n", b"HTTP/1.1 200 OK\r\nContent-Length: 3\r\n\r\nab"])
 def test_a_body_that_is_cut_off_is_no_success(data: bytes) -> None:
-    with pytest.raises(CtlError, match="has closed the connection"):
+    with pytest.raises(CtlError, match="engine closed the connection"):
         answered(data).read()
 
 

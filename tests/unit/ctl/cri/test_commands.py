@@ -197,7 +197,7 @@ def test_a_call_that_the_runtime_lacks_is_reported(ctl: Ctl, runtime: str) -> No
     if runtime == "knarr":
         assert ctl("runtime-config").stdout.split() == ["cgroup", "driver:", "CGROUPFS"]
     else:  # containerd 1.6
-        assert "does not offer this" in ctl("runtime-config", code=1).stderr
+        assert "does not implement this" in ctl("runtime-config", code=1).stderr
 
 
 def test_running_things_are_not_removed_by_accident(ctl: Ctl, configs: Path) -> None:
@@ -254,7 +254,7 @@ def test_logs_follows_to_the_containers_end_over_rotations(
 
 def test_events_tell_what_happens(ctl: Ctl, argv: list[str], configs: Path, runtime: str) -> None:
     if runtime == "containerd":
-        assert "does not offer this" in ctl("events", code=1).stderr
+        assert "does not implement this" in ctl("events", code=1).stderr
         return
     process = subprocess.Popen([*argv, "events"], stdout=subprocess.PIPE)
     assert process.stdout is not None

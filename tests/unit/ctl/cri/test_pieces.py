@@ -86,7 +86,7 @@ def test_a_stop_signal_has_crictls_name(tmp_path: Path) -> None:
     ("text", "complaint"),
     [
         ("{", "neither JSON nor YAML"),
-        ("[]", "an object is expected"),
+        ("[]", "expected an object"),
         ("metadata: {name: n}", "metadata.namespace must be set"),
         ("metadata: {name: n, namespace: x, attempt: many}", "attempt"),
     ],
@@ -260,7 +260,7 @@ def test_no_runtime_is_an_error_that_helps(tmp_path: Path) -> None:
     command = [sys.executable, "-m", "ctl", "--runtime-endpoint", f"unix://{tmp_path}/no.sock", "cri", "ps"]
     done = subprocess.run(command, capture_output=True, text=True)
     assert done.returncode == 1
-    assert done.stderr.startswith(f"error: no container runtime answers at unix://{tmp_path}/no.sock")
+    assert done.stderr.startswith(f"error: cannot connect to a container runtime at unix://{tmp_path}/no.sock")
     assert "ctl up" in done.stderr
 
 

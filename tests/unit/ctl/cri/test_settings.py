@@ -61,7 +61,7 @@ def test_a_value_that_yaml_would_take_for_something_else_is_quoted() -> None:
         ("runtime: x", "no configuration option named runtime"),
         ("timeout: soon", "timeout must be a number, not 'soon'"),
         ("debug: maybe", "debug must be true or false"),
-        ("[a]", "keys and values are expected"),
+        ("[a]", "expected keys and values"),
         ("a: [", "expected"),
         ("timeout: [1]", "timeout must be a number"),
     ],

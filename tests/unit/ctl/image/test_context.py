@@ -41,7 +41,7 @@ def test_an_empty_directory_is_an_empty_tar(tmp_path: Path) -> None:
 
 
 def test_a_missing_dockerfile_is_named(tmp_path: Path) -> None:
-    with pytest.raises(CtlError, match=r"cannot read the Dockerfile .*/Dockerfile: No such file.*-f names another"):
+    with pytest.raises(CtlError, match=r"cannot read the Dockerfile .*/Dockerfile: No such file.*-f specifies another"):
         read_dockerfile(tmp_path, None)
     with pytest.raises(CtlError, match="is a directory"):
         read_dockerfile(tmp_path, str(tmp_path))

@@ -134,7 +134,7 @@ def test_a_helper_that_has_nothing_does_not_hide_an_entry(config: Any, tmp_path:
     config({"credsStore": "empty", "auths": {"a.test": auth("a:x")}})
     assert find_login("a.test/x") == Login("a", "x")
     config({"credsStore": "../../evil", "auths": {}})
-    with pytest.raises(CtlError, match="no program's name"):
+    with pytest.raises(CtlError, match="not a valid program name"):
         find_login("a.test/x")
 
 

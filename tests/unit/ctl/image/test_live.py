@@ -66,7 +66,7 @@ def test_steps_at_once_stay_apart() -> None:
     live.show(Progress(id="1/2", status="output", text="one"))
     live.show(Progress(id="2/2", status="ended", text="0.2"))
     assert screen(out.getvalue()) == [
-        *("    [1/2] done anew: it changed", " => [2/2] RUN 2 0.2s", " -> [1/2] RUN 1", "    one", ""),
+        *("    [1/2] cache miss: it changed", " => [2/2] RUN 2 0.2s", " -> [1/2] RUN 1", "    one", ""),
     ]
 
 

@@ -58,7 +58,7 @@ def test_agents(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     for text, why in (
         ("default", "no SSH_AUTH_SOCK"),
         (f"a={tmp_path}/key", "ssh-add"),
-        ("a=/no/such", "is no socket"),
+        ("a=/no/such", "is not a socket"),
         (f"={place}", "write ID=SOCKET"),
     ):
         with pytest.raises(CtlError, match=f"--ssh .*{why}"):

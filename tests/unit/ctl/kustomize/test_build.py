@@ -49,10 +49,10 @@ def test_the_output_is_kubectls(name: str, tmp_path: Path) -> None:
         ),
         ("resources: [none.yaml]", "cannot read .*/none.yaml: No such file or directory"),
         ("resources: [../elsewhere.yaml]", "../elsewhere.yaml is outside of the directory"),
-        ("resources: [.]", "it leads back to itself"),
+        ("resources: [.]", "cycle detected"),
         ("resources: ['https://github.com/a/b//c?ref=v1']", "repositories are not fetched: clone it"),
-        ("resources: [one.yaml, one.yaml]", "ConfigMap one comes twice"),
-        ("resources: [one.yaml]\nreplicas: [{name: one, count: 2}]", "nothing that has replicas is called one"),
+        ("resources: [one.yaml, one.yaml]", "duplicate ConfigMap one"),
+        ("resources: [one.yaml]\nreplicas: [{name: one, count: 2}]", "no scalable resource is named one"),
         (
             "resources: [one.yaml]\npatches: [{path: two.yaml}]",
             r"two.yaml: no object matches the patch of Secret two \(v1\)",
@@ -61,7 +61,7 @@ def test_the_output_is_kubectls(name: str, tmp_path: Path) -> None:
         ("configMapGenerator: [{name: a, behavior: merge}]", "ConfigMap a does not exist: there is nothing to merge"),
         (
             "components: [part]\n## part/kustomization.yaml\nnamePrefix: a",
-            "is a Kustomization: name it under resources",
+            "is a Kustomization: list it under resources",
         ),
     ],
 )
