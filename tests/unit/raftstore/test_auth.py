@@ -132,8 +132,8 @@ def test_signing_options_that_cannot_work_are_named(tmp_path: Path) -> None:
     for method, files, said in (
         ("RS256", (other, private), "not a key pair"),
         ("none", (public, private), "sign-method=none"),
-        ("ES256", (public, private), "not of the kind"),
-        ("ES256", pem(tmp_path / "curve", ec.generate_private_key(ec.SECP384R1())), "not of the kind"),
+        ("ES256", (public, private), "key type does not match"),
+        ("ES256", pem(tmp_path / "curve", ec.generate_private_key(ec.SECP384R1())), "key type does not match"),
         ("RS256", (None, None), "priv-key"),
         ("RS256", (tmp_path / "absent", None), "absent"),
     ):
