@@ -140,7 +140,7 @@ async def test_a_commit_is_checked(build: Any, repository: str) -> None:
     [
         ("#nosuch /x", "couldn't find remote ref nosuch"),
         ("#:nosuch /x", '"/nosuch" is not in'),
-        ("?brunch=main /x", "branch, tag, subdir, .*, not brunch"),
+        ("?brunch=main /x", "unknown query parameter brunch: use ref, branch, tag"),
         ("x /x", "git fetch: "),
     ],
 )

@@ -63,6 +63,6 @@ async def test_the_first_failure_ends_the_others(build: Any, builder: Any, tmp_p
     builder.runner = meeting = Meeting(tmp_path, 2)
     text = "FROM scratch AS base\nCOPY a /a\nFROM base AS one\nRUN waits\nFROM base AS two\nRUN fail\nFROM base\n"
     text += "COPY --from=one /a /1\nCOPY --from=two /a /2"
-    with pytest.raises(StepFailed, match=r"^Dockerfile:6: .* exit code 7"):
+    with pytest.raises(StepFailed, match=r"^Dockerfile:6: .* exited with code 7"):
         await build(text, {"a": "A"})
     assert meeting.cancelled == 1

@@ -89,7 +89,7 @@ def test_flags_may_be_quoted() -> None:
     ("text", "line", "says"),
     [
         ("FROM a\nCOPPY a b", 2, "unknown instruction COPPY; did you mean COPY?"),
-        ("FROM a\n\n\nXYZZY", 4, "unknown instruction XYZZY; there are ADD, ARG"),
+        ("FROM a\n\n\nXYZZY", 4, "unknown instruction XYZZY; valid instructions are ADD, ARG"),
         ("FROM", 1, "FROM requires an argument"),
         ("FROM a b", 1, "must be FROM image or FROM image AS name"),
         ("FROM a AS 1x", 1, "invalid stage name"),
@@ -97,7 +97,7 @@ def test_flags_may_be_quoted() -> None:
         ("ARG x", 1, "there is no FROM"),
         ("FROM a\nCOPY x", 2, "at least one source and a destination"),
         ("FROM a\nCOPY --chwon=1 x y", 2, "does not support the flag --chwon"),
-        ("FROM a\nCOPY --from=a --from=b x y", 2, "takes --from once"),
+        ("FROM a\nCOPY --from=a --from=b x y", 2, "takes --from only once"),
         ("FROM a\nADD --from=a x y", 2, "does not support the flag --from"),
         ("FROM a\nENV x", 2, "needs a value"),
         ("FROM a\nENV a=b c", 2, "takes name=value pairs"),
