@@ -93,7 +93,7 @@ class Driver:
             shell.send(ready.messages)  # first, so that the other members can start on the entries
         shell.answer_reads(ready.read_states)
         if ready.snapshot is not None:
-            await self._meanwhile(shell.install(ready.snapshot))
+            await self._wait_for_disk(shell.install(ready.snapshot))
         saving = None
         if ready.entries or ready.hard_state is not None or ready.log_start is not None:
             saving = shell.save(ready)
@@ -103,11 +103,11 @@ class Driver:
         if not ready.entries:
             shell.send(ready.messages)
         if saving is not None:
-            await self._meanwhile(saving)
+            await self._wait_for_disk(saving)
             shell.send(ready.promises)
         self._node.advance(ready)
 
-    async def _meanwhile(self, work: Awaitable[None]) -> None:
+    async def _wait_for_disk(self, work: Awaitable[None]) -> None:
         """Wait for the disk. In the meantime ``notify`` flushes the messages and reads that need not wait."""
         self._waits_for_disk = True
         await work
@@ -125,9 +125,9 @@ class Driver:
         """Schedule a notice of the commit index for followers, in case no further entries carry it soon."""
         if self._notice is None and self._node.owes_commit:
             loop = asyncio.get_running_loop()
-            self._notice = loop.call_later(COMMIT_NOTICE_S, self._tell_commit, self._node.log.committed)
+            self._notice = loop.call_later(COMMIT_NOTICE_S, self._announce_commit, self._node.log.committed)
 
-    def _tell_commit(self, index: Index) -> None:
+    def _announce_commit(self, index: Index) -> None:
         self._notice = None
         self._node.tell_commit(index)
         self.stir()

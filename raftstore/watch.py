@@ -122,7 +122,7 @@ class WatchHub:
 
     def remove(self, watcher: Watcher) -> None:
         """Stop a watcher. Does nothing for a lagging one, which the hub does not keep."""
-        groups, name = self._place(watcher)
+        groups, name = self._group_slot(watcher)
         group = groups.get(name)
         if group is not None:
             group.watchers.discard(watcher)
@@ -201,12 +201,12 @@ class WatchHub:
         watcher.sink.deliver(watcher, shared[watcher.prev_kv])
 
     def _join(self, watcher: Watcher) -> None:
-        groups, name = self._place(watcher)
+        groups, name = self._group_slot(watcher)
         if name not in groups:
             groups[name] = _Group(watcher.key, watcher.end)
         groups[name].watchers.add(watcher)
 
-    def _place(self, watcher: Watcher) -> tuple[dict, object]:
+    def _group_slot(self, watcher: Watcher) -> tuple[dict, object]:
         if watcher.end == watcher.key + b"\0":
             return self._keys, watcher.key
         return self._ranges, (watcher.key, watcher.end)

@@ -29,7 +29,7 @@ class Upstream:
     """
 
     def __init__(self, resolv_conf: Path, but: Sequence[str] = (), port: int = PORT) -> None:
-        self._path, self._but, self._port = resolv_conf, but, port
+        self._path, self._excluded, self._port = resolv_conf, but, port
         self._read_at = -1
         self._servers: list[str] = []
 
@@ -41,7 +41,7 @@ class Upstream:
             return self._servers
         if changed_at != self._read_at:
             configured = resolver.servers(resolver.read(self._path))
-            self._servers, self._read_at = [server for server in configured if server not in self._but], changed_at
+            self._servers, self._read_at = [server for server in configured if server not in self._excluded], changed_at
         return self._servers
 
     async def ask(self, query: bytes, tcp: bool = False) -> bytes:
@@ -49,7 +49,7 @@ class Upstream:
         for server in self.servers() * (1 if tcp else ROUNDS):
             try:
                 async with asyncio.timeout(PATIENCE_S):
-                    return await (self._by_tcp(server, query) if tcp else self._by_udp(server, query))
+                    return await (self._query_tcp(server, query) if tcp else self._query_udp(server, query))
             except (OSError, TimeoutError, EOFError):
                 continue
         raise NoAnswer("no name server responded")
@@ -69,7 +69,7 @@ class Upstream:
             raise
         return sock
 
-    async def _by_udp(self, server: str, query: bytes) -> bytes:
+    async def _query_udp(self, server: str, query: bytes) -> bytes:
         """Use a new connected socket for each query: only that server can respond, and the port is unpredictable."""
         loop = asyncio.get_running_loop()
         transport, exchange = await loop.create_datagram_endpoint(
@@ -80,7 +80,7 @@ class Upstream:
         finally:
             transport.close()
 
-    async def _by_tcp(self, server: str, query: bytes) -> bytes:
+    async def _query_tcp(self, server: str, query: bytes) -> bytes:
         reader, writer = await asyncio.open_connection(sock=await self._connect(server, socket.SOCK_STREAM))
         try:
             writer.write(struct.pack("!H", len(query)) + query)

@@ -84,7 +84,7 @@ class Replica:
         """Held while the checkpoint is written or replaced."""
         self._next_id = random.getrandbits(62)
         self._writes = Writes()
-        self._asked: dict[int, asyncio.Future[Index]] = {}
+        self._pending_reads: dict[int, asyncio.Future[Index]] = {}
         self._applied_waiters: list[tuple[Index, asyncio.Future[None]]] = []
         self._leader_waiters: list[asyncio.Future[None]] = []
         self._seen_leader: MemberId = 0
@@ -108,7 +108,7 @@ class Replica:
             self._broken: asyncio.Future[None] = asyncio.get_running_loop().create_future()
             others = {id: address for id, address in self._addresses.items() if id != self.id}
             self._peers = Peers(self._identity, others, cryptor, self._receive)
-            self._peers.on_lost, self._peers.on_sent = self._lost, self._sent
+            self._peers.on_lost, self._peers.on_sent = self._on_lost, self._sent
             listening = asyncio.get_running_loop().create_future()
             self._task = asyncio.create_task(self._run(listening), name=f"node {self.address}")
             self._task.add_done_callback(lambda task: self._stopped(task, resources))
@@ -149,7 +149,7 @@ class Replica:
         if not isinstance(failure, NotRegistered):
             log.critical("the node stopped", extra={"node": self.address, "cause": str(failure)})
         self._writes.fail(failure)
-        waiting: list[asyncio.Future[Any]] = [*self._asked.values(), *self._leader_waiters]
+        waiting: list[asyncio.Future[Any]] = [*self._pending_reads.values(), *self._leader_waiters]
         waiting += [future for _, future in self._applied_waiters]
         for future in waiting:
             if not future.done():
@@ -206,7 +206,7 @@ class Replica:
     def answer_reads(self, states: Sequence[ReadState]) -> None:
         """See DriverHost."""
         for state in states:
-            future = self._asked.get(state.context)
+            future = self._pending_reads.get(state.context)
             if future is not None and not future.done():
                 future.set_result(state.index)
 
@@ -264,7 +264,7 @@ class Replica:
     async def _watch(self) -> None:
         await self._broken
 
-    def _lost(self, message: Message) -> None:
+    def _on_lost(self, message: Message) -> None:
         if isinstance(message, MsgSnap):
             self._core.report_snapshot(message.to, False)
         else:
@@ -370,7 +370,7 @@ class Replica:
     async def _read_index(self) -> Index | None:
         """The index that must be applied before the read; None if the request was lost and must be repeated."""
         context = self._new_id()
-        future = self._asked[context] = asyncio.get_running_loop().create_future()
+        future = self._pending_reads[context] = asyncio.get_running_loop().create_future()
         try:
             index = self._core.read_index(context)
             self._driver.stir()
@@ -385,7 +385,7 @@ class Replica:
         except TimeoutError:
             return None
         finally:
-            self._asked.pop(context, None)
+            self._pending_reads.pop(context, None)
 
     async def _until_applied(self, index: Index) -> None:
         if index > self._applied[0]:

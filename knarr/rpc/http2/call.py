@@ -259,7 +259,7 @@ class UnaryCall(Call):
         if behaviour is None:
             self.run(_stream_out, self, self.handler.unary_stream, request)
         elif not self._attempt(behaviour, request, message):
-            self.run(self._answer, behaviour, request)
+            self.run(self._respond, behaviour, request)
 
     def _attempt(self, behaviour: Any, request: Any, encoded: bytes) -> bool:
         """Try the handler's fast path. See ``fast_path``."""
@@ -270,7 +270,7 @@ class UnaryCall(Call):
             self.fail(err)
             return True
 
-    async def _answer(self, behaviour: Any, request: Any) -> None:
+    async def _respond(self, behaviour: Any, request: Any) -> None:
         self.reply(await behaviour(request, self))
 
     def reply(self, response: Any) -> None:
