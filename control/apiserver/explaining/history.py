@@ -62,7 +62,7 @@ def _number(text: str) -> int:
 def _expired_message(oldest: int, first: Mark | None, kept_s: float) -> str:
     since = f" (from {_text(first.time_s)})" if first else ""
     retention = times.human_duration(kept_s)
-    return f"the store no longer has this: the oldest available version is {oldest}{since}; history is {retention} long"
+    return f"this version was compacted: the oldest available version is {oldest}{since}; the store keeps {retention}"
 
 
 async def history(registry: Registry, kind: Kind, request: pb.HistoryRequest) -> pb.HistoryResponse:

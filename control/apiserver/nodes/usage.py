@@ -31,7 +31,7 @@ class Usage:
 
     def __init__(self, feed: Feed, relay: NodeRelay) -> None:
         self._feed, self._relay = feed, relay
-        self._answers: dict[str, pb.StatsResponse] = {}
+        self._responses: dict[str, pb.StatsResponse] = {}
         self._fetched_at = -INTERVAL_S
         self._fetch_lock = asyncio.Lock()
 
@@ -43,11 +43,11 @@ class Usage:
                 nodes = [node for node in all_nodes if HOLLOW not in node.metadata.labels]
                 responses = await asyncio.gather(*(self._fetch(node) for node in nodes))
                 names = (node.metadata.name for node in nodes)
-                self._answers = {name: response for name, response in zip(names, responses, strict=True) if response}
+                self._responses = {name: response for name, response in zip(names, responses, strict=True) if response}
                 self._fetched_at = time.monotonic()
         if kind.kind == "NodeMetrics":
-            return [node_metrics(name, response.node) for name, response in self._answers.items()]
-        return [self._pod_metrics(pod) for response in self._answers.values() for pod in response.pods]
+            return [node_metrics(name, response.node) for name, response in self._responses.items()]
+        return [self._pod_metrics(pod) for response in self._responses.values() for pod in response.pods]
 
     async def _fetch(self, node: Node) -> pb.StatsResponse | None:
         try:

@@ -41,7 +41,7 @@ class Decisions:
             return Basis({RULES_TABLE: self._feed.revision})
         return Basis(written=(RULES_TABLE,))
 
-    def placed(self, kind: Kind, namespace: str) -> Basis:
+    def namespace_basis(self, kind: Kind, namespace: str) -> Basis:
         """The additional basis of a new object: its namespace, which must not have been deleted."""
         key = admission.NAMESPACES.registry_prefix + namespace
         cached = self._feed.cache(admission.NAMESPACES).get(key) if kind.namespaced else None
@@ -53,7 +53,7 @@ class Decisions:
         authorize_again(self._feed)
 
     @asynccontextmanager
-    async def settled(self, kind: Kind, new: Any, old: Any | None) -> AsyncIterator[Basis]:
+    async def allocate_shared(self, kind: Kind, new: Any, old: Any | None) -> AsyncIterator[Basis]:
         """Set what depends on other objects of the kind, which do not change until the caller has stored ``new``."""
         if not kind.settlement or not _is_contested(kind, new, old):
             yield NOTHING

@@ -145,7 +145,7 @@ class Writer(Reader):
     async def _create(self, kind: Kind, obj: Any, options: WriteOptions) -> Any:
         user, dry_run = options.user, options.dry_run
         namespace, name, now = obj.metadata.namespace, obj.metadata.name, times.now()
-        basis = self._decisions.admitted(kind) | self._decisions.placed(kind, namespace)
+        basis = self._decisions.admitted(kind) | self._decisions.namespace_basis(kind, namespace)
         request = admission.Request("create", kind, namespace, name, user, obj, dry_run=dry_run)
 
         def prepare(new: Any) -> None:
@@ -155,7 +155,7 @@ class Writer(Reader):
             defaults.set_defaults(new, kind)
 
         basis |= await self._admit(request, prepare, lambda new, before: strategy.restore(kind, new, before))
-        async with self._decisions.settled(kind, obj, None) as allocation:
+        async with self._decisions.allocate_shared(kind, obj, None) as allocation:
             _raise_if_invalid(kind, name, await compute(validate_new, obj, kind))
             await self.webhooks.validate(request)
             findings = await compute(self._check, request)
@@ -227,11 +227,11 @@ class Writer(Reader):
         revision = await _store_within_size_limit(
             obj, options, lambda: self._storage.create(kind, key, obj, lease, basis)
         )
-        obj.metadata.resourceVersion = await self._shown(kind, revision)
+        obj.metadata.resourceVersion = await self._wait_for_write(kind, revision)
         audit.carried(answered=obj)
         return obj
 
-    async def _shown(self, kind: Kind, revision: int) -> str:
+    async def _wait_for_write(self, kind: Kind, revision: int) -> str:
         """The resourceVersion of a write. If the kind affects other requests, wait until the caches show the write.
 
         So a new namespace, role or quota is in force for the caller's next request.
@@ -322,7 +322,7 @@ class Writer(Reader):
 
         admitted = self._decisions.admitted(kind, subresource) | more
         await self._admit(request, prepare, lambda new, _: strategy.prepare(kind, new, old.obj, subresource, now))
-        async with self._decisions.settled(kind, new, old.obj) as allocation:
+        async with self._decisions.allocate_shared(kind, new, old.obj) as allocation:
             _raise_if_invalid(
                 kind, new.metadata.name, await compute(validate_part, new, old.obj, kind, subresource, remarks.add)
             )
@@ -348,7 +348,7 @@ class Writer(Reader):
             revision = await _store_within_size_limit(
                 new, options, lambda: self._storage.replace(kind, old.key, new, old.revision, lease, basis)
             )
-        new.metadata.resourceVersion = await self._shown(kind, revision)
+        new.metadata.resourceVersion = await self._wait_for_write(kind, revision)
         audit.carried(answered=new)
         return new
 
@@ -379,10 +379,10 @@ class Writer(Reader):
         if plan.removed:
             basis |= await self._decisions.leaving(kind, old)
             revision = await self._storage.delete(kind, old.key, old.revision, basis)
-            result.metadata.resourceVersion = await self._shown(kind, revision)
+            result.metadata.resourceVersion = await self._wait_for_write(kind, revision)
         elif plan.marked is not None:
             revision = await self._storage.replace(kind, old.key, result, old.revision, basis=basis)
-            result.metadata.resourceVersion = await self._shown(kind, revision)
+            result.metadata.resourceVersion = await self._wait_for_write(kind, revision)
         return result, plan.removed
 
 

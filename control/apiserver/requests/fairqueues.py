@@ -74,9 +74,9 @@ class Level:
     def _has_seat(self) -> bool:
         if self.seats is None or self.executing < self.seats:
             return True
-        return self.executing - self.seats < self.borrowable and self._lent() > 0
+        return self.executing - self.seats < self.borrowable and self._free_to_borrow() > 0
 
-    def _lent(self) -> int:
+    def _free_to_borrow(self) -> int:
         """How many seats of other levels are free to borrow."""
         free = borrowed = 0
         for other in self.others:

@@ -88,8 +88,10 @@ async def find(registry: Registry, relay: NodeRelay, target: Target) -> Backend:
 
 def _pod_endpoint(pod: core.Pod, port: str) -> tuple[str, int]:
     ports = [entry for container in pod.spec.containers for entry in container.ports]
-    by_name_ = {entry.name: entry.containerPort for entry in ports if entry.name}
-    number = int(port) if port.isdigit() else by_name_.get(port, 0) if port else ports[0].containerPort if ports else 80
+    named_ports = {entry.name: entry.containerPort for entry in ports if entry.name}
+    number = (
+        int(port) if port.isdigit() else named_ports.get(port, 0) if port else ports[0].containerPort if ports else 80
+    )
     if not number:
         raise errors.BadRequest(f"pod {pod.metadata.name} has no port {port!r}")
     if not pod.status.podIP:

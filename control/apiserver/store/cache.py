@@ -181,7 +181,7 @@ class Cache:
         event.first = first
         event.set()
 
-    async def heard(self, topic: str, timeout_s: float) -> int:
+    async def wait_for_topic(self, topic: str, timeout_s: float) -> int:
         """Wait for a change that a watcher of ``topic`` must see. Returns the sequence number to resume from."""
         event = self._bells.setdefault(topic, Bell())
         event.waiting += 1
@@ -335,7 +335,7 @@ class Cursor:
         if self.behind:
             return
         if self._topic:
-            self._at = max(self._at, await self._cache.heard(self._topic, max(timeout_s, 0)))
+            self._at = max(self._at, await self._cache.wait_for_topic(self._topic, max(timeout_s, 0)))
             return
         try:
             async with asyncio.timeout(max(timeout_s, 0)):

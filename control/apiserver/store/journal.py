@@ -134,7 +134,7 @@ class Journal:
         self._marks: list[Mark] = []
         self._read_to = 0
         self._pending: list[Entry] = []
-        self._news = asyncio.Event()
+        self._has_pending = asyncio.Event()
 
     # -- writing -------------------------------------------------------------------------------------------------
 
@@ -148,7 +148,7 @@ class Journal:
         identity = (author.user.name[:WORD_MAX], author.user.program[:WORD_MAX], trace_id.get())
         times = (round(request_s, 6), round(commit_s, 6))
         self._pending.append(Entry(revision, round(self._clock.now(), 6), key, verb, *identity, *times))
-        self._news.set()
+        self._has_pending.set()
 
     async def run(self) -> None:
         """Load the stored marks, then flush new entries until cancelled."""
@@ -164,7 +164,7 @@ class Journal:
                 await self.flush()
                 try:
                     async with asyncio.timeout(MARK_S):
-                        await self._news.wait()
+                        await self._has_pending.wait()
                 except TimeoutError:
                     continue
                 await asyncio.sleep(FLUSH_S)
@@ -196,7 +196,7 @@ class Journal:
 
     async def flush(self) -> None:
         """Store the pending entries, or only the time if there are none. Keeps them if the store does not respond."""
-        self._news.clear()
+        self._has_pending.clear()
         while True:
             part = self._pending[:BATCH]
             try:

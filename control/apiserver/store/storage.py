@@ -203,7 +203,7 @@ class Storage:
         name, value = key.encode(), self._sealer.seal(kind, key, await compute(encode, kind, obj))
         began = monotonic()
         response = await self._txn(name, revision, op_put(name, value, lease=lease), basis)
-        written = await self._written(kind, response, revision)
+        written = await self._check_txn(kind, response, revision)
         self.journal.note(kind, key, written, "update", monotonic() - began)
         return written
 
@@ -213,7 +213,7 @@ class Storage:
         Raises Changed, Outdated.
         """
         name, began = key.encode(), monotonic()
-        written = await self._written(kind, await self._txn(name, revision, op_delete(name), basis), revision)
+        written = await self._check_txn(kind, await self._txn(name, revision, op_delete(name), basis), revision)
         self.journal.note(kind, key, written, "delete", monotonic() - began)
         return written
 
@@ -261,7 +261,7 @@ class Storage:
             )
         except etcd_errors.EtcdError as err:
             raise translate(err) from err
-        items = [await compute(self._readable, kind, kv) for kv in response.kvs]
+        items = [await compute(self._decode, kind, kv) for kv in response.kvs]
         return KeyPage(items, revision or response.header.revision, response.more, response.count)
 
     async def grant_lease(self, ttl_s: int) -> int:
@@ -311,7 +311,7 @@ class Storage:
             lease=companion.lease,
         )
 
-    async def _written(self, kind: Kind, response: Any, expected: int) -> int:
+    async def _check_txn(self, kind: Kind, response: Any, expected: int) -> int:
         if not response.succeeded:
             current = await self._first(kind, response.responses[0].response_range.kvs)
             if current is not None and current.revision == expected:
@@ -321,9 +321,9 @@ class Storage:
         return revision
 
     async def _first(self, kind: Kind, kvs: Any) -> Stored | None:
-        return await compute(self._readable, kind, kvs[0]) if kvs else None
+        return await compute(self._decode, kind, kvs[0]) if kvs else None
 
-    def _readable(self, kind: Kind, kv: KeyValue) -> Stored:
+    def _decode(self, kind: Kind, kv: KeyValue) -> Stored:
         """Decode a key-value pair. Raises InternalError with the key if its bytes are not an object."""
         try:
             return decode(kind, kv, self._sealer)

@@ -79,7 +79,7 @@ def test_a_control_plane_that_is_cut_off_refuses_writes_and_heals(machines: list
     c.cut(a, b, one_way=True)  # it hears that there is a leader, but nobody hears it
     writer = begin_writing(a, "majority")
     began = time.monotonic()
-    assert "the store did not answer in time" in c.refused("create", "configmap", "minority")
+    assert "the store did not respond in time" in c.refused("create", "configmap", "minority")
     assert "no leader" in c.run("ctl", "status", check=False).stdout
     assert time.monotonic() - began < 60
     c.heal()

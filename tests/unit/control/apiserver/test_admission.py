@@ -147,11 +147,11 @@ async def test_a_pod_takes_overhead_and_place_from_its_runtime_class(client: Cli
     assert spec["overhead"] == overhead["podFixed"]
     assert spec["nodeSelector"] == {"disk": "ssd", "runtime": "sandboxed"}
     assert toleration in spec["tolerations"]
-    with pytest.raises(errors.Forbidden, match="its RuntimeClass needs nodes with runtime=sandboxed"):
+    with pytest.raises(errors.Forbidden, match="its RuntimeClass requires runtime=sandboxed"):
         await client.create(pod("b", runtimeClassName="sandboxed", nodeSelector={"runtime": "other"}))
-    with pytest.raises(errors.Forbidden, match="Pod's Overhead must be that of its RuntimeClass"):
+    with pytest.raises(errors.Forbidden, match="Pod's Overhead must match that of its RuntimeClass"):
         await client.create(pod("c", runtimeClassName="sandboxed", overhead={"cpu": "1"}))
-    with pytest.raises(errors.Forbidden, match="Pod's Overhead needs a RuntimeClass"):
+    with pytest.raises(errors.Forbidden, match="Pod's Overhead requires a RuntimeClass"):
         await client.create(pod("d", overhead={"cpu": "1"}))
     with pytest.raises(errors.Invalid, match='handler: Invalid value: "kata": field is immutable'):
         await client.patch(type(runtime_class("x")), "sandboxed", {"handler": "kata"})

@@ -105,10 +105,10 @@ async def test_a_compacted_version_is_reported_with_the_oldest_that_is_left(stor
     )
     async with Etcd([store.url]) as etcd:
         await etcd.compact(last)
-    with pytest.raises(errors.Expired, match=f"the oldest version that is left is {last}"):
+    with pytest.raises(errors.Expired, match=f"the oldest available version is {last}"):
         await client.moment(pb.MomentRequest(resource_version=str(first)))
     response = await client.history(pb.HistoryRequest(object=REF))
-    assert [list(version.changes) for version in response.versions] == [["the oldest version that is left"]]
+    assert [list(version.changes) for version in response.versions] == [["the oldest available version"]]
     assert response.is_cut and response.oldest_resource_version == str(last)
 
 

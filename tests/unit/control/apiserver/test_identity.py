@@ -85,7 +85,7 @@ async def test_a_certificate_of_another_ca_does_not_connect(secure: Any, authori
 async def test_a_kubelet_writes_only_its_own_node(secure: Any, authority: Any) -> None:
     async with Client(secure.address, authority.issue("system:node:n1", "system:nodes")) as kubelet:
         assert (await kubelet.create(node("n1"))).metadata.uid
-        with pytest.raises(errors.Forbidden, match="only the Node of its own name"):
+        with pytest.raises(errors.Forbidden, match="only the Node with its own name"):
             await kubelet.create(node("n2"))
         with pytest.raises(errors.Forbidden):
             await kubelet.create(config_map("a"))

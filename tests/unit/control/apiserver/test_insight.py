@@ -59,7 +59,9 @@ async def test_answers_show_what_the_caller_may_read(server: Any, client: Client
         assert response.is_problem
         assert response.next[0].command == "ctl create rolebinding ann-edit --clusterrole=edit --user=ann -n default"
         response = await ann.why(pb.WhyRequest(object=WEB, verb="get"))
-        assert response.reasons[0].text == "ClusterRole view allows it, which RoleBinding ann gives to the user."
+        assert (
+            response.reasons[0].text == "ClusterRole view allows it, and RoleBinding ann grants that role to the user."
+        )
         with pytest.raises(errors.Forbidden):
             await ann.why(pb.WhyRequest(object=WEB, verb="get", user="bob"))
         with pytest.raises(errors.Forbidden):

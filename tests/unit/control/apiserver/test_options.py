@@ -12,6 +12,6 @@ def test_listen_must_be_a_host_and_a_port(address: str) -> None:
     parser = argparse.ArgumentParser()
     add_arguments(parser)
     store = ["--store-endpoints", "http://127.0.0.1:1"]
-    with pytest.raises(SystemExit, match="--listen is HOST:PORT, not"):
+    with pytest.raises(SystemExit, match="--listen must be HOST:PORT, not"):
         options_of(parser.parse_args([*store, "--listen", address]))
     assert options_of(parser.parse_args([*store, "--listen", "127.0.0.1:0"])).listen == "127.0.0.1:0"

@@ -120,7 +120,7 @@ async def test_usage_is_measured_when_it_is_read(cluster: Client, free_port: int
     assert (await cluster.get(NodeMetrics, "n1")).usage["memory"].string == "64Mi"
     with pytest.raises(errors.NotFound):
         await cluster.get(PodMetrics, "pending", "default")
-    with pytest.raises(errors.MethodNotAllowed, match="can only be got and listed"):
+    with pytest.raises(errors.MethodNotAllowed, match="support only get and list"):
         await cluster.create(pod)
     async with aiohttp.ClientSession(f"http://127.0.0.1:{free_port}") as http:
         async with http.get("/apis/metrics.k8s.io/v1beta1/pods?labelSelector=app%3Dother") as response:
@@ -145,7 +145,7 @@ async def test_an_unreachable_target_is_reported(cluster: Client) -> None:
     node = await cluster.get(core.Node, "n1")
     node.status.daemonEndpoints.kubeletEndpoint.Port = 1
     await cluster.update_status(node)
-    with pytest.raises(errors.Unavailable, match="the kubelet does not answer"):
+    with pytest.raises(errors.Unavailable, match="the kubelet is not responding"):
         await fail(stream.LogRequest(target=target()))
 
 

@@ -55,7 +55,7 @@ def test_the_first_provider_encrypts_and_all_decrypt(tmp_path: Path, name: str) 
     with pytest.raises(DecodeError, match=f"encrypted with k8s:enc:{name}:v1:one:, which is not configured"):
         read_sealer(config(tmp_path / "two", provider(name, "two"))).open(SECRETS, KEY, old)
     if name == "aesgcm":
-        with pytest.raises(DecodeError, match="the key is another"):
+        with pytest.raises(DecodeError, match="wrong key"):
             both.open(SECRETS, "/registry/secrets/other/login", old)
 
 

@@ -200,7 +200,7 @@ async def test_objects_that_earlier_releases_stored_are_repaired(servers: list[R
     assert "10.96.0.9" in names and "10.96.0.8" not in names
     events = {each.reason: each for each in await listed(servers[0], EVENTS)}
     assert events.keys() == {"ClusterIPAlreadyAllocated", "PortAlreadyAllocated"}
-    assert "belongs to the service default/old too" in events["PortAlreadyAllocated"].message
+    assert "is also allocated to service default/old" in events["PortAlreadyAllocated"].message
     assert events["PortAlreadyAllocated"].involvedObject.name == "twin"
 
 

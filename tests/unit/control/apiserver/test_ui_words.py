@@ -41,10 +41,13 @@ def test_machines_are_compared_with_what_a_pod_asks_for() -> None:
     machines = [machine("small", 1), machine("large", 4), machine("wide", 8)]
     refused = {**pod, "status": {"conditions": [{"type": "PodScheduled", "message": "0/3 nodes are available"}]}}
     undecided, decided, wish = say(["compare", pod, machines], ["compare", refused, machines], ["wants", pod])
-    short = {"machines": "small", "lacks": "has 1 of 1 processors free"}
-    assert undecided == [short, {"machines": "large and wide", "lacks": "each has room"}]
-    assert decided == [short, {"machines": "large and wide", "lacks": "each has room, but another rule is against it"}]
-    assert wish == "2 processors"
+    short = {"machines": "small", "lacks": "has 1 of 1 CPUs free"}
+    assert undecided == [short, {"machines": "large and wide", "lacks": "each has enough resources"}]
+    assert decided == [
+        short,
+        {"machines": "large and wide", "lacks": "each has enough resources, but fails another constraint"},
+    ]
+    assert wish == "2 CPUs"
 
 
 def test_the_schedulers_message_is_shown_in_plain_words() -> None:
@@ -53,6 +56,6 @@ def test_the_schedulers_message_is_shown_in_plain_words() -> None:
         ["refusal", "0/1 nodes are available: 1 Insufficient memory."],
         ["refusal", "0/1 nodes are available: 1 something new."],
     )
-    assert mixed["sentence"] == "No machine can take it: one has too few processors free and 2 are closed for new pods."
-    assert only["sentence"] == "No machine can take it: the only one has too little memory free."
-    assert unknown == {"sentence": "No machine can take it."}
+    assert mixed["sentence"] == "The pod cannot be scheduled: one node has insufficient CPU and 2 nodes are cordoned."
+    assert only["sentence"] == "The pod cannot be scheduled: the only node has insufficient memory."
+    assert unknown == {"sentence": "The pod cannot be scheduled."}

@@ -225,7 +225,7 @@ async def test_an_object_that_the_store_cannot_hold_or_has_damaged_is_reported(c
 
 
 async def test_a_malformed_request_is_reported(client: Client) -> None:
-    with pytest.raises(errors.BadRequest, match="say the namespace"):
+    with pytest.raises(errors.BadRequest, match="specify the namespace"):
         await client.get(core.Pod, "web")
     with pytest.raises(errors.BadRequest, match=r"field label not supported: spec.color"):
         await client.list(core.Pod, field_selector="spec.color=red")

@@ -28,7 +28,7 @@ async def test_a_subresource_that_is_no_part_of_an_object_changes_none(client: C
     await client.create(pod())
     for name in ("log", "exec"):
         with pytest.raises(
-            errors.MethodNotAllowed, match=f"pods/{name} cannot be changed so|does not allow this method"
+            errors.MethodNotAllowed, match=f"pods/{name} cannot be updated or patched|does not allow this method"
         ):
             await client.patch(core.Pod, "web", {"metadata": {"labels": {"a": "b"}}}, "default", subresource=name)
 
