@@ -44,7 +44,7 @@ class InvalidManifest(ImageInputError):
 
 
 class UnsafeLayer(ImageInputError):
-    """A layer has a path outside its root, or exceeds :class:`~.unpack.Limits`."""
+    """A layer has a path outside its root, or exceeds the limits of ``unpack.py``."""
 
 
 class NotAnImage(ImageInputError):

@@ -154,7 +154,7 @@ class Snapshots:
             if snapshot is None or not await self._is_intact(snapshot, verify):
                 self.fresh.add(chain_id)
                 if self.workers.open and self._blobs.size(layer) >= _WORKER_BYTES_MIN:
-                    snapshot = await self._unpack_aside(layer, diff_id, chain, below, begun)
+                    snapshot = await self._unpack_with_retry(layer, diff_id, chain, below, begun)
                 else:
                     begun()  # it occupies no process, so it cannot block the layers above
                     await below()
@@ -163,7 +163,7 @@ class Snapshots:
             begun()
             return snapshot
 
-    async def _unpack_aside(
+    async def _unpack_with_retry(
         self, layer: Digest, diff_id: Digest, chain: Sequence[Digest], below: Below, begun: Begun
     ) -> Snapshot:
         """Like :meth:`_unpack`, in a worker process. Retry once if it is killed, for example by the OOM killer."""

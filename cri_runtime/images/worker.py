@@ -1,10 +1,10 @@
-"""A process that unpacks layers: ``python -m cri_runtime.images.worker``, started by :mod:`.workers`.
+"""A process that unpacks layers: ``python -m cri_runtime.images.worker``, started by ``workers.py``.
 
 It is a process rather than a thread because unpacking consists of many short system calls, around which Python threads
 compete for the interpreter lock: two threads measured slower than one. A process also releases all its memory on exit.
 
 Its standard input is a socket, with one JSON message per line in both directions. It receives a job, and responds with
-the fields of :class:`.unpack.Usage` and the diff ID, or with an error. During a job it may request the lower layers
+the fields of ``unpack.Usage`` and the diff ID, or with an error. During a job it may request the lower layers
 with ``{"need": true}``, and then waits for a line that confirms that they are unpacked. It exits when the socket closes
 or its parent process dies.
 """

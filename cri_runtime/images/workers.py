@@ -104,10 +104,10 @@ class _Worker:
     async def unpack(self, job: Job, below: Below) -> tuple[Usage, Digest]:
         """Unpack a layer. Return its disk usage and diff ID. Raises WorkerLost, and the errors of :func:`.unpack`."""
         paths = {"blob": str(job.blob), "target": str(job.target), "lowers": [*map(str, job.lowers)]}
-        response = await self._ask({**paths, "limits": asdict(job.limits)})
+        response = await self._request({**paths, "limits": asdict(job.limits)})
         if "need" in response:
             await below()
-            response = await self._ask({"there": True})
+            response = await self._request({"there": True})
         if "unsafe" in response:
             raise UnsafeLayer(response["unsafe"])
         if "errno" in response:
@@ -126,7 +126,7 @@ class _Worker:
             await self.end()
             return await ended(self._process)
 
-    async def _ask(self, message: dict[str, Any]) -> dict[str, Any]:
+    async def _request(self, message: dict[str, Any]) -> dict[str, Any]:
         self._writer.write(json.dumps(message).encode() + b"\n")
         try:
             line = await self._reader.readline()

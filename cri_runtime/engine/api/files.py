@@ -32,7 +32,7 @@ async def get_archive(request: web.Request) -> web.StreamResponse:
 async def put_archive(request: web.Request) -> web.Response:
     """Extract an archive. It is received in full first, so an interrupted upload changes nothing."""
     container, path = container_of(request), request.query.get("path", "")
-    with tempfile.TemporaryFile(dir=container.folder) as archive:
+    with tempfile.TemporaryFile(dir=container.directory) as archive:
         async for chunk in request.content.iter_any():
             archive.write(chunk)
         as_user, replace = flag(request, "copyUIDGID"), not flag(request, "noOverwriteDirNonDir")

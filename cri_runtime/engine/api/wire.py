@@ -111,11 +111,11 @@ class Lines(web.StreamResponse):
 
     def __init__(self, request: web.Request) -> None:
         super().__init__(headers={"Content-Type": "application/json"})
-        self._asked = request
+        self._request = request
 
     async def begin(self) -> None:
         """Send the headers if they have not been sent yet."""
-        await self.prepare(self._asked)
+        await self.prepare(self._request)
 
     async def send(self, document: Any) -> None:
         """Send one line as one chunk, because docker-py parses each chunk separately."""

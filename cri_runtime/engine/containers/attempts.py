@@ -50,9 +50,9 @@ class Attempts:
         first attempt is a placeholder without network and mounts.
         """
         host = container.host
-        await container.on_disk(make_directory, container.folder, 0o700)
+        await container.on_disk(make_directory, container.directory, 0o700)
         if not (profile := security_options(host).get("seccomp", "/")).startswith(("/", "builtin", "unconfined")):
-            await container.on_disk(replace_file, container.folder / translate.SECCOMP_FILE, profile)
+            await container.on_disk(replace_file, container.directory / translate.SECCOMP_FILE, profile)
         is_late = self.networks.is_late(container) or host["GroupAdd"] or any(map(container.donor, SHARED_MODES))
         if is_late or any(mount.kind == "volume" for mount in container.mounts):
             await self._create_placeholder(container)
@@ -138,7 +138,7 @@ class Attempts:
 
     async def _resolve_mounts(self, container: Container) -> list[Mount]:
         """Return a container's mounts with sources that exist on the node. Missing directories are created."""
-        (marker := container.folder / "dockerenv").touch()
+        (marker := container.directory / "dockerenv").touch()
         mounts = [Mount("bind", "/.dockerenv", str(marker), readonly=True)]  # programs detect containers by this file
         for index, entry in enumerate(with_shm(container)):
             if entry.kind == "volume":
@@ -250,7 +250,7 @@ def tmpfs_flags(options: list[str]) -> int:
 
 
 def _tmpfs_path(container: Container, index: int) -> Path:
-    return container.folder / f"tmpfs-{index}"
+    return container.directory / f"tmpfs-{index}"
 
 
 def unmount_tmpfs(directory: Path) -> None:

@@ -258,7 +258,7 @@ class Containers(Lifecycle):
             await self._attempts.hand_over(container)
         await self.observe(container, is_recovery=True)
         async with container.lock:
-            unmount_tmpfs(container.folder)
+            unmount_tmpfs(container.directory)
             if container.id in self._table and not container.is_running:
                 await self._attempts.repair(container)
 

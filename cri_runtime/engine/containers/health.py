@@ -74,7 +74,7 @@ class Health:
     def __init__(self, containers: Lifecycle, execs: Execs) -> None:
         self._containers, self._execs = containers, execs
         self._tasks: dict[Container, asyncio.Task[None]] = {}
-        self._fresh: set[Container] = set()
+        self._starting: set[Container] = set()
 
     @property
     def is_needed(self) -> bool:
@@ -83,20 +83,20 @@ class Health:
 
     async def before_start(self, container: Container) -> None:
         """Discard the health status of the previous run."""
-        self._fresh.add(container)
+        self._starting.add(container)
 
     def started(self, container: Container) -> None:
         """Start monitoring a container."""
         if check := Check.of(container.config):
             state = container.state
-            if container in self._fresh or not state.health:
+            if container in self._starting or not state.health:
                 state.health = {"Status": "starting", "FailingStreak": 0, "Log": (state.health or {}).get("Log", [])}
             self._tasks[container] = asyncio.create_task(self._watch(container, check), name="health")
-        self._fresh.discard(container)
+        self._starting.discard(container)
 
     async def ended(self, container: Container) -> None:
         """Stop monitoring. As in Docker, a stopped container is unhealthy."""
-        self._fresh.discard(container)
+        self._starting.discard(container)
         if task := self._tasks.pop(container, None):
             task.cancel()
         if (health := container.state.health) and health["Status"] != "unhealthy":

@@ -143,7 +143,7 @@ class Lifecycle:
                 await self._start(container)
             except EngineError:
                 state.stopped_at = restarts.NEVER
-                await self._after_end(container)
+                await self._after_exit(container)
                 raise
 
     async def _start(self, container: Container) -> None:
@@ -162,11 +162,11 @@ class Lifecycle:
             state.error, state.finished_at = text, time.time_ns()
             raise (BadRequest if state.exit_code < 128 else type(worded(err)))(text) from err
         status, info = await self._runtime.status(container.cri_id)
-        self._began(container, status, info)
+        self._mark_running(container, status, info)
         self.announce(container, "start", status.started_at)
         await container.commit_state()
 
-    def _began(self, container: Container, status: cri.ContainerStatus, info: dict[str, Any]) -> None:
+    def _mark_running(self, container: Container, status: cri.ContainerStatus, info: dict[str, Any]) -> None:
         state = container.state
         state.status, state.started_at = "running", status.started_at
         state.exit_code, state.error, state.is_oom_killed = 0, "", False
@@ -191,13 +191,13 @@ class Lifecycle:
                 status, info = await self._status(container)
             if status.state == cri.CONTAINER_RUNNING:
                 if is_recovery:
-                    self._began(container, status, info)
+                    self._mark_running(container, status, info)
                     state.status = "paused" if container.cgroup and detect().is_frozen(container.cgroup) else "running"
             elif container.is_running or status.started_at > state.started_at:
-                self._record_end(container, status)
-                await self._after_end(container)
+                self._record_exit(container, status)
+                await self._after_exit(container)
             elif state.finished_at:  # the previous engine may have left work, and the runtime may have restarted
-                await self._after_end(container)
+                await self._after_exit(container)
 
     async def _status(self, container: Container) -> tuple[cri.ContainerStatus, dict[str, Any]]:
         """The runtime's status. A container that another client has removed counts as killed."""
@@ -214,7 +214,7 @@ class Lifecycle:
             container.attempts[0] = replace(container.attempts[0], cri_id="")
         return cri.ContainerStatus(state=cri.CONTAINER_EXITED, exit_code=128 + signal.SIGKILL), {}
 
-    def _record_end(self, container: Container, status: cri.ContainerStatus) -> None:
+    def _record_exit(self, container: Container, status: cri.ContainerStatus) -> None:
         state, container.pid = container.state, 0
         state.started_at, state.finished_at = (
             status.started_at or state.started_at,
@@ -226,7 +226,7 @@ class Lifecycle:
         seconds = str((state.finished_at - state.started_at) // 10**9)
         self.announce(container, "die", state.finished_at, exitCode=str(state.exit_code), execDuration=seconds)
 
-    async def _after_end(self, container: Container) -> None:
+    async def _after_exit(self, container: Container) -> None:
         """Release a container's resources, then restart or remove it according to its settings. Idempotent."""
         state = container.state
         restart_at = restarts.next_start(container.host["RestartPolicy"], state, self._runtime.started_at)
@@ -259,7 +259,7 @@ class Lifecycle:
                 try:
                     await self._start(container)
                 except EngineError:
-                    await self._after_end(container)
+                    await self._after_exit(container)
                     raise
 
     def _forget_restart(self, container: Container) -> None:
@@ -305,7 +305,7 @@ class Lifecycle:
         await to_its_end(together(*map(stop, list(self._table.values()))))
 
     async def _stop(self, container: Container, timeout_s: int | None, number: int) -> None:
-        if not await self._keep_stopped(container):
+        if not await self._disable_restart(container):
             raise NotModified
         timeout_s = _stop_timeout_s(container) if timeout_s is None else timeout_s
         if container.is_running:
@@ -316,7 +316,7 @@ class Lifecycle:
         await self._kill(container)
         self.announce(container, "stop")
 
-    async def _keep_stopped(self, container: Container) -> bool:
+    async def _disable_restart(self, container: Container) -> bool:
         """Disable automatic restarts, as a manual stop does. Return whether the container was running or restarting."""
         async with self.changing(container):  # waits for a start in progress
             if not (container.is_running or container.is_restarting):
@@ -334,7 +334,7 @@ class Lifecycle:
 
         async def record_and_signal() -> None:
             if number in (signal.SIGKILL, _stop_signal(container)):
-                await self._keep_stopped(container)
+                await self._disable_restart(container)
             await (self._kill(container) if number == signal.SIGKILL else self._signal(container, number))
 
         await to_its_end(record_and_signal())
@@ -426,7 +426,7 @@ class Lifecycle:
             raise Conflict(f'cannot remove container "{container.name}": container is {advice}')
 
         async def kill_and_remove() -> None:
-            await self._keep_stopped(container)
+            await self._disable_restart(container)
             await self._kill(container)
             async with container.lock:
                 if container.id in self._table:  # otherwise AutoRemove has removed it
@@ -463,7 +463,7 @@ class Lifecycle:
     async def _erase(self, container: Container, entry: Entry) -> None:
         await self._attempts.remove_all(container)
         self._table.pop(container.id, None)
-        await container.on_disk(remove_directory, container.folder)
+        await container.on_disk(remove_directory, container.directory)
         await self._finish_removal(container.id, entry)
 
     async def _finish_removal(self, id: str, entry: Entry) -> None:

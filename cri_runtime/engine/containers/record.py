@@ -106,7 +106,7 @@ class Container:
     endpoints: dict[str, Document]
     """Docker's EndpointSettings by the name of the network."""
     mounts: list[Mount]
-    folder: Path
+    directory: Path
     state: State = field(default_factory=State)
     attempts: list[Attempt] = field(default_factory=list)
     """Newest first. There are several only while the writable layer is being moved."""
@@ -168,7 +168,7 @@ class Container:
     @property
     def log_path(self) -> Path:
         """The log of all its runs, in CRI's format."""
-        return self.folder / LOG_NAME
+        return self.directory / LOG_NAME
 
     def encode(self) -> str:
         """The settings as JSON."""
@@ -179,7 +179,7 @@ class Container:
     def save_settings(self) -> None:
         """Save changed settings durably. The next start creates a new attempt from them. Raises OSError."""
         self.is_prepared = False
-        replace_file(self.folder / SETTINGS, self.encode(), 0o600, durable=True)
+        replace_file(self.directory / SETTINGS, self.encode(), 0o600, durable=True)
 
     def save_state(self) -> None:
         """Save the state durably. Blocks. Errors are only logged: a full disk must not prevent a container's exit."""
@@ -199,7 +199,7 @@ class Container:
     def _write_state(self, text: str) -> None:
         try:
             if text != self.saved_state:
-                replace_file(self.folder / STATE, text, 0o600)
+                replace_file(self.directory / STATE, text, 0o600)
                 self.saved_state = text
         except OSError as err:
             log.warning("cannot save a container's state", extra={"container": self.name, "cause": str(err)})
@@ -227,5 +227,5 @@ def read(row: Document, directory: Path) -> Container:
 def _from_settings(row: Document, directory: Path) -> Container:
     mounts = [from_stored(Mount, mount) for mount in row["mounts"]]
     return from_stored(
-        Container, {**{name: row[name] for name in _SETTINGS_FIELDS}, "mounts": mounts, "folder": directory}
+        Container, {**{name: row[name] for name in _SETTINGS_FIELDS}, "mounts": mounts, "directory": directory}
     )

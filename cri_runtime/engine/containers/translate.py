@@ -47,7 +47,7 @@ def sandbox_config(container: Container, attempt: int, wiring: Wiring) -> cri.Po
     config = cri.PodSandboxConfig(
         metadata=cri.PodSandboxMetadata(name=container.name, namespace=NAMESPACE, uid=container.id, attempt=attempt),
         hostname=container.config["Hostname"] if wiring.network in ("", "none", "host") else "",
-        log_directory=str(container.folder),
+        log_directory=str(container.directory),
         labels=_labels(container),
         annotations={extensions.CONTAINER: takeover.annotation(container)},
         port_mappings=map(port_mapping, wiring.ports),
@@ -213,7 +213,7 @@ def _security(container: Container, wiring: Wiring, groups: Sequence[int]) -> cr
         readonly_paths=_paths([] if is_unconfined else host["ReadonlyPaths"]),
     )
     seccomp = options.get("seccomp", "builtin")
-    _set_profile(security.seccomp, seccomp, seccomp if seccomp[0] == "/" else str(container.folder / SECCOMP_FILE))
+    _set_profile(security.seccomp, seccomp, seccomp if seccomp[0] == "/" else str(container.directory / SECCOMP_FILE))
     if apparmor := options.get("apparmor"):
         _set_profile(security.apparmor, apparmor, apparmor)
     if group and not is_id(group):

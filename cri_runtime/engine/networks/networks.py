@@ -98,8 +98,10 @@ class Networks:
                 target = self.require_running(target.joined, "cannot join network namespace of a non running container")
             return Wiring(target.sandbox_id, files=_mounted(target))
         for name in files.NAMES:
-            (container.folder / name).touch(0o644)
-        write(container.folder / "hostname", f"{container.config['Hostname']}\n")  # programs find their id in its path
+            (container.directory / name).touch(0o644)
+        write(
+            container.directory / "hostname", f"{container.config['Hostname']}\n"
+        )  # programs find their id in its path
         network = HOST if HOST in container.endpoints else "" if container.endpoints.keys() & OF_PODS else NONE
         env = [
             line
@@ -378,13 +380,15 @@ class Networks:
 
 def _mounted(container: Container) -> dict[str, str]:
     return {
-        f"/etc/{name}": str(path) for name in (*files.NAMES, "hostname") if (path := container.folder / name).exists()
+        f"/etc/{name}": str(path)
+        for name in (*files.NAMES, "hostname")
+        if (path := container.directory / name).exists()
     }
 
 
 def _file(member: Member, name: str) -> Path:
     """The path of one of ``files.NAMES``. A container that an older version started uses the runtime's files."""
-    path = member.container.folder / name
+    path = member.container.directory / name
     return path if path.exists() or not member.netns else member.netns.parent / SHARED / name
 
 

@@ -160,7 +160,7 @@ def test_saved_images_load_again_with_their_tags(client: DockerClient) -> None:
     assert [*client.api.load_image(nameless)] == [{"stream": f"Loaded image ID: {first}\n"}]
     assert {image.id: image.tags for image in client.images.load(data)} == {first: ["one:1"], second: ["one:2"]}
     for wrong in (b"text", b""):
-        with pytest.raises(ImageLoadError, match="no archive of images"):
+        with pytest.raises(ImageLoadError, match="not an image archive"):
             client.images.load(wrong)
     with pytest.raises(ImageNotFound):
         next(client.api.get_image("none"))

@@ -93,7 +93,7 @@ def test_a_damaged_sandbox_record_is_reported_and_can_be_restored(node, records)
     try:
         api = node.client().api
         assert f"{record} is unreadable" in api.info()["Warnings"][0]
-        with pytest.raises(APIError, match="cannot tell which volumes are unused"):
+        with pytest.raises(APIError, match="cannot determine which volumes are unused"):
             api.prune_volumes({"all": True})
     finally:
         node.stop()

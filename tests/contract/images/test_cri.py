@@ -68,7 +68,7 @@ async def test_a_pull_may_bring_its_login(runtime: Any, build: Call, tmp_path: P
         async for _ in runtime.images.Push(pb.PushRequest(image="x", target=f"{address}/x", auth=login)):
             pass
         await runtime.images.Prune(pb.PruneRequest(all=True))
-        with pytest.raises(grpc.aio.AioRpcError, match="does not let an anonymous user do that"):
+        with pytest.raises(grpc.aio.AioRpcError, match="denied access to an anonymous user"):
             await runtime.cri.PullImage(cri.PullImageRequest(image=spec(f"{address}/x")))
         pulled = await runtime.cri.PullImage(cri.PullImageRequest(image=spec(f"{address}/x"), auth=auth))
     assert pulled.image_ref == image_id

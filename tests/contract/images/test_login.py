@@ -30,7 +30,7 @@ async def test_a_login_serves_push_pull_and_build_until_the_logout(
     assert (refused.code, f"'ctl image login {guarded}'" in refused.err) == (1, True), refused.err
 
     wrong = await runtime.ctl("login", guarded, "-u", "me", "--password-stdin", stdin=b"wr0ng\n")
-    assert (wrong.code, "does not know user me with this password" in wrong.err) == (1, True), wrong.err
+    assert (wrong.code, "rejected the credentials of user me" in wrong.err) == (1, True), wrong.err
     assert "wr0ng" not in wrong.out + wrong.err
     assert not (home / ".docker").exists()
     right = await runtime.ctl("login", f"https://{guarded}/v2/", "-u", "me", "--password-stdin", stdin=b"pass:word\r\n")

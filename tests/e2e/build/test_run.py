@@ -54,7 +54,7 @@ RUN id -u > /who
 async def test_directories_deeper_than_anybody_needs_are_refused_and_leave_nothing(build: Build) -> None:
     text = "FROM base\nRUN i=0; while [ $i -lt {} ]; do mkdir d && cd d; i=$((i+1)); done; cd /; true\n"
     assert await build(text.format(200))
-    with pytest.raises(ImageInputError, match=r'Dockerfile:2: .*"/d/d/d/d/..." has directories more than 256 deep'):
+    with pytest.raises(ImageInputError, match=r'Dockerfile:2: .*"/d/d/d/d/..." has directories nested more than 256'):
         await build(text.format(1500))
 
 

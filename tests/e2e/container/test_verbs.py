@@ -30,11 +30,11 @@ SLEEP = (*B, "sleep", "1000")
         (("--network=mine", "busybox"), 125, "network mine not found"),
         (("--network=container:nosuch", "busybox"), 125, "No such container: nosuch"),
         (("--ulimit=nofile=2:1", "busybox"), 125, "soft limit must be less than or equal to hard limit"),
-        (("--ulimit=fast=1", "busybox"), 125, "invalid ulimit type: fast: it is one of core, "),
+        (("--ulimit=fast=1", "busybox"), 125, "invalid ulimit type: fast: must be one of core, "),
         (("--log-opt=max-size=0", "busybox"), 125, "max-size must be a positive number"),
         (("--user=root:nosuch", *B, "true"), 125, 'no group "nosuch"'),
         (("--platform=linux/s390x", "--pull=never", "busybox"), 125, "does not match the specified platform"),
-        (("--pull=always", "localhost:1/nowhere"), 125, "registry localhost:1 does not answer"),
+        (("--pull=always", "localhost:1/nowhere"), 125, "registry localhost:1 does not respond"),
         (("--init", *B, "sh", "-c", "exit 7"), 7, ""),
         (("--init", *B, "sh", "-c", "kill -9 $$"), 137, ""),
         (("--init", "busybox", "nosuch"), 127, "nosuch"),
@@ -52,7 +52,7 @@ def test_exit_codes(node: Any, words: tuple[str, ...], code: int, says: str) -> 
 @pytest.mark.parametrize(
     ("words", "code", "says"),
     [
-        (("container", "commit", "one", "Upper"), 1, 'invalid image name "Upper": a repository is lower case'),
+        (("container", "commit", "one", "Upper"), 1, 'invalid image name "Upper": the repository must be lowercase'),
         (("container", "cp", "/etc/passwd", "one:/no/file"), 1, "response from daemon: no such file or directory: /no"),
         (("image", "rm", "busybox"), 1, "; 'ctl cri ps -a' has its name"),
         (("image", "ls", "-f", "colour=red"), 1, "invalid filter 'colour=red'"),

@@ -94,7 +94,7 @@ async def test_a_known_checksum_is_not_fetched_again(build: Any, site: Site) -> 
         await build(good, build_args=checksum, tags=["kept"])
     await build(good, build_args=checksum)
     assert site.served >= 1
-    with pytest.raises(StepFailed, match=r"^Dockerfile:3: .*/f/x: --checksum: .* the content that arrived"):
+    with pytest.raises(StepFailed, match=r"^Dockerfile:3: .*/f/x: --checksum: .* the received content"):
         await build(good, build_args={"SUM": Digest.of(b"other")})
 
 

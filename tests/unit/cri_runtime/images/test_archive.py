@@ -75,14 +75,14 @@ async def test_an_old_docker_archive_with_links_loads(store: ImageStore, tar: Ma
         ({}, "neither"),
         ({"manifest.json": b"[]"}, "no image"),
         ({"manifest.json": b"{"}, "not JSON"),
-        ({"manifest.json": b'[{"Config":"gone.json"}]'}, 'speaks of "gone.json"'),
+        ({"manifest.json": b'[{"Config":"gone.json"}]'}, 'references "gone.json"'),
         ({"oci-layout": b"{}", "index.json": b'{"manifests":[]}'}, "no image"),
         (
             {
                 "oci-layout": b"{}",
                 "index.json": b'{"manifests":[{"mediaType":"x","size":1,"digest":"sha256:%s"}]}' % (b"a" * 64),
             },
-            "does not hold",
+            "does not contain",
         ),
     ],
 )
@@ -109,5 +109,5 @@ async def test_fields_of_another_type_are_named(
 
 async def test_noise_is_refused(store: ImageStore, tmp_path: Path) -> None:
     (tmp_path / "noise").write_bytes(os.urandom(5000))
-    with pytest.raises(InvalidArchive, match="no archive of images"):
+    with pytest.raises(InvalidArchive, match="not an image archive"):
         await archive.load(store, tmp_path / "noise")

@@ -28,7 +28,7 @@ def test_content_that_is_another_is_thrown_away(tmp_path: Path) -> None:
     blobs = BlobStore(tmp_path)
     with pytest.raises(ContentMismatch, match="digest"):
         blobs.put(b"data", Digest.of(b"other"))
-    with blobs.writer() as writer, pytest.raises(ContentMismatch, match="4 bytes where 5"):
+    with blobs.writer() as writer, pytest.raises(ContentMismatch, match="4 bytes, expected 5"):
         writer.write(b"data")
         writer.commit(Digest.of(b"data"), 5)
     assert not list(blobs.digests())
@@ -47,7 +47,7 @@ def test_sha512_is_a_digest_too(tmp_path: Path) -> None:
 def test_a_blob_that_is_too_large_for_a_document_is_not_read_into_memory(tmp_path: Path) -> None:
     blobs = BlobStore(tmp_path)
     digest = blobs.put(bytes(MANIFEST_BYTES_MAX + 1))
-    with pytest.raises(InvalidManifest, match="no manifest or config"):
+    with pytest.raises(InvalidManifest, match="the limit for a document"):
         blobs.read(digest)
 
 

@@ -110,7 +110,7 @@ async def test_a_token_that_allows_less_than_was_asked_for_is_a_refusal(
 ) -> None:
     await add("docker.io/library/kubia:latest")
     async with faulty(tmp_path / "r", Registry(k="pull")) as address, Session() as session:
-        with pytest.raises(RegistryDenied, match="does not let user me do that"):
+        with pytest.raises(RegistryDenied, match="denied access to user me"):
             await Pusher(store, Registries(), session).push("kubia", f"{address}/k", Auth("me", "x"))
 
 
@@ -203,7 +203,7 @@ async def test_an_unknown_encoding_is_reported(add: Make, store: ImageStore, tmp
     await add("docker.io/library/kubia:latest")
     async with faulty(tmp_path / "r", brotli) as address, Session() as session:
         await Pusher(store, Registries(), session).push("kubia", f"{address}/k")
-        with pytest.raises(ContentMismatch, match='the answer comes as "br"'):
+        with pytest.raises(ContentMismatch, match='has the encoding "br"'):
             await Puller(ImageStore(tmp_path / "o"), Registries(), session).pull(f"{address}/k")
 
 
@@ -331,7 +331,7 @@ async def test_the_client_honours_retry_after(add: Make, store: ImageStore, tmp_
         assert f"registry {address} is busy: trying again in 1 s" in [p.text for p in seen]
         for wait, message in (("3600", "in 60 min"), (formatdate(4e9, usegmt=True), r"in \d+ h")):
             waits, count = [wait], len(begun)
-            with pytest.raises(RegistryUnavailable, match=rf"answers 429, too many requests; try later, {message}"):
+            with pytest.raises(RegistryUnavailable, match=rf"429, too many requests; try again later, {message}"):
                 await Puller(ImageStore(tmp_path / wait), Registries(), session).pull(f"{address}/k")
             assert len(begun) == count + 1  # nobody is kept waiting for an hour
 

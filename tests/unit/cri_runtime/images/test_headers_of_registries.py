@@ -100,7 +100,7 @@ def test_a_rate_limit_is_reported_with_its_remedy() -> None:
     body = b'{"errors":[{"code":"TOOMANYREQUESTS","message":"You have reached your pull rate limit."}]}'
     err = refusal(429, body, "nginx", "registry-1.docker.io", "docker.io/library/nginx", wait_s=21600)
     assert isinstance(err, RegistryUnavailable)
-    for part in ("TOOMANYREQUESTS: You have reached", "try later, in 6 h", "'ctl image login docker.io'"):
+    for part in ("TOOMANYREQUESTS: You have reached", "try again later, in 6 h", "'ctl image login docker.io'"):
         assert part in str(err)
     assert "login" not in str(refusal(429, body, "nginx", "r", "docker.io/library/nginx", "me"))
 

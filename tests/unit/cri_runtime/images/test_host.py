@@ -71,7 +71,7 @@ def test_wrong_programs_are_named() -> None:
         plan_image(["./x"])
     with pytest.raises(HostProgramError, match="/nonexistent: No such file"):
         plan_image(["sh"], ["/nonexistent"])
-    with pytest.raises(HostProgramError, match="name a program"):
+    with pytest.raises(HostProgramError, match="specify a program"):
         plan_image([])
 
 

@@ -62,7 +62,7 @@ def test_a_change_counts_at_the_next_use(tmp_path: Path) -> None:
         ("a = 1", '"a".* is not a table'),
         ('["a"]\nmirorrs = []', "unknown key mirorrs"),
         ('["a"]\nmirrors = ["localhost:5000"]', "http:// or https://"),
-        ('["a"]\nmirrors = "http://x"', "mirrors is a list"),
+        ('["a"]\nmirrors = "http://x"', "mirrors must be a list"),
         ('["a"]\ninsecure = "yes"', "true or false"),
         ('["a"]\npassword_file = "nosuch"', "password_file"),
     ],

@@ -34,7 +34,7 @@ def test_a_layer_reads_the_same_however_it_is_compressed(blob: bytes) -> None:
 
 @pytest.mark.parametrize("cut", [10, 20, 200])
 def test_a_truncated_stream_is_refused(cut: int) -> None:
-    with pytest.raises(UnsafeLayer, match="too early"):
+    with pytest.raises(UnsafeLayer, match="is truncated"):
         LayerReader(io.BytesIO(gzip.compress(DATA)[:-cut])).read()
 
 

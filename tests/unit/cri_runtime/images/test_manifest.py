@@ -186,7 +186,7 @@ def test_half_a_character_of_json_does_no_harm() -> None:
 
 @pytest.mark.parametrize("user", ["4294967295", "9" * 30, "9" * 5000 + ":1"])
 def test_a_user_beyond_all_numbers_is_refused(user: str) -> None:
-    with pytest.raises(InvalidManifest, match="no number of a user"):
+    with pytest.raises(InvalidManifest, match="not a valid user ID"):
         parse_config(json.dumps({"config": {"User": user}}).encode())
     assert parse_config(b'{"config":{"User":"4294967294"}}').user == "4294967294"
 

@@ -37,7 +37,7 @@ def test_names_become_full(text: str, full: str, familiar: str) -> None:
     ("text", "says"),
     [
         ("", "empty"),
-        ("Kubia", "lower case"),
+        ("Kubia", "must be lowercase$"),
         ("kubia:", "tag"),
         ("kubia:a b", "tag"),
         ("kubia:" + "x" * 129, "tag"),

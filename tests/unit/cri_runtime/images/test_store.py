@@ -48,7 +48,7 @@ async def test_an_image_is_found_by_every_name(store: ImageStore, add: Make) -> 
 
 
 async def test_absent_images_are_named_with_a_remedy(store: ImageStore) -> None:
-    with pytest.raises(ImageNotFound, match='no image "nosuch" here; pull or build'):
+    with pytest.raises(ImageNotFound, match='no image "nosuch" on this node; pull or build'):
         store.get("nosuch")
     with pytest.raises(InvalidReference):
         store.get("Not A Name")
@@ -244,14 +244,14 @@ async def test_a_layer_that_is_not_what_the_config_says_is_refused(store: ImageS
     wrong = ImageConfig(diff_ids=(store.blobs.put(b"x"),))
     data = tar(e("f", b"x"))
     layer = Descriptor(OCI_LAYER, store.blobs.put(data), len(data))
-    with pytest.raises(ContentMismatch, match="the image config says"):
+    with pytest.raises(ContentMismatch, match="the image config specifies"):
         await store.add_config(wrong, [layer], [KUBIA])
     assert store.images() == []
     assert not list((store.root / "unpacking").iterdir())
 
 
 async def test_a_manifest_and_config_that_disagree_are_refused(store: ImageStore) -> None:
-    with pytest.raises(InvalidManifest, match="1 layers and its config 0"):
+    with pytest.raises(InvalidManifest, match="1 layers, its config 0"):
         await store.add_config(ImageConfig(), [Descriptor(OCI_LAYER, store.blobs.put(b""), 0)], [KUBIA])
     index = store.blobs.put(b'{"schemaVersion":2,"manifests":[]}')
     with pytest.raises(InvalidManifest, match="index"):

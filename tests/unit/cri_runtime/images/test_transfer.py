@@ -243,14 +243,14 @@ async def test_a_hostile_layer_is_refused(lab: Lab, store: ImageStore, tar: Make
         f"http://{address}/v2/evil/manifests/v1", data=manifest.to_bytes(), headers={"Content-Type": OCI_MANIFEST}
     ) as response:
         assert response.status == 201
-    with pytest.raises(UnsafeLayer, match="leads out"):
+    with pytest.raises(UnsafeLayer, match="escapes the root"):
         await Puller(ImageStore(tmp_path / "other"), Registries(), lab.session).pull(f"{address}/evil:v1")
 
 
 async def test_errors_name_image_and_registry(lab: Lab) -> None:
     with pytest.raises(NotInRegistry, match=rf"{lab.address}/nosuch:v1: not found.*MANIFEST_UNKNOWN"):
         await lab.puller.pull(f"{lab.address}/nosuch:v1")
-    with pytest.raises(RegistryUnavailable, match=r"registry 127\.0\.0\.1:1 does not answer"):
+    with pytest.raises(RegistryUnavailable, match=r"registry 127\.0\.0\.1:1 does not respond"):
         await lab.puller.pull("127.0.0.1:1/x")
 
 
@@ -274,7 +274,7 @@ async def test_a_passing_failure_is_retried_and_a_lasting_one_is_reported(
         assert await puller.pull(f"{address}/k")
         failures = 100
         assert await puller.pull(f"{address}/k")  # it has not changed, and is not asked for again
-        with pytest.raises(RegistryUnavailable, match="answers 503"):
+        with pytest.raises(RegistryUnavailable, match="returned 503"):
             await Puller(ImageStore(tmp_path / "third"), Registries(), session).pull(f"{address}/k")
 
 
@@ -303,9 +303,9 @@ async def test_basic_login(add: Make, store: ImageStore, tmp_path: Path, faulty:
     await add("docker.io/library/kubia:latest")
     async with faulty(tmp_path / "r", guard) as address, Session() as session:
         pusher = Pusher(store, Registries(), session)
-        with pytest.raises(RegistryDenied, match="does not let an anonymous user"):
+        with pytest.raises(RegistryDenied, match="denied access to an anonymous user"):
             await pusher.push("kubia", f"{address}/k")
-        with pytest.raises(RegistryDenied, match="does not let user me"):
+        with pytest.raises(RegistryDenied, match="denied access to user me"):
             await pusher.push("kubia", f"{address}/k", Auth("me", "wrong"))
         await pusher.push("kubia", f"{address}/k", Auth("me", "pässword"))
         hosts = Registries({address: Settings(auth=Auth("me", "pässword"))})
@@ -411,7 +411,7 @@ async def test_a_push_without_location_is_an_error(add: Make, store: ImageStore,
 
     await add("docker.io/library/kubia:latest")
     async with faulty(tmp_path / "r", silent) as address, Session() as session:
-        with pytest.raises(RegistryError, match="does not say where to upload"):
+        with pytest.raises(RegistryError, match="did not return an upload location"):
             await Pusher(store, Registries(), session).push("kubia", f"{address}/k")
 
 

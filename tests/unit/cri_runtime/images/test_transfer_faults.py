@@ -65,18 +65,18 @@ DENIED = b'{"errors":[{"code":"DENIED","message":"no pulls on Sundays"}]}'
 @pytest.mark.parametrize(
     ("fault", "error", "says"),
     [
-        (answering("/manifests/", 401), RegistryDenied, r"127.*/k does not let an anonymous user do that"),
+        (answering("/manifests/", 401), RegistryDenied, r"127.*/k denied access to an anonymous user"),
         (answering("/manifests/", 403, DENIED), RegistryDenied, r"DENIED: no pulls on Sundays"),
         (answering("/manifests/", 404), NotInRegistry, r"/k:latest: not found in registry 127"),
-        (answering("/manifests/", 429), RegistryUnavailable, r"/k:latest: registry 127.* answers 429.*try later"),
-        (answering("/manifests/", 500), RegistryUnavailable, r"/k:latest: registry 127.* answers 500"),
-        (answering("/manifests/", 418), RegistryError, r"/k:latest: registry 127.* answers 418"),
+        (answering("/manifests/", 429), RegistryUnavailable, r"/k:latest: registry 127.* returned 429.*try again"),
+        (answering("/manifests/", 500), RegistryUnavailable, r"/k:latest: registry 127.* returned 500"),
+        (answering("/manifests/", 418), RegistryError, r"/k:latest: registry 127.* returned 418"),
         (answering("/manifests/", 200, b"<html>", "text/html"), InvalidManifest, "is not JSON"),
-        (answering("/blobs/", 403), RegistryDenied, r"sha256:.*does not let"),
+        (answering("/blobs/", 403), RegistryDenied, r"sha256:.*denied access"),
         (answering("/blobs/", 404), NotInRegistry, r"sha256:.*not found in registry"),
-        (answering("/blobs/", 503), RegistryUnavailable, r"sha256:.*answers 503"),
-        (answering("/blobs/", 200, b"cut"), ContentMismatch, r"sha256:.*got 3 bytes where \d+ were promised"),
-        (answering("/blobs/", 200, b"x" * 5000), ContentMismatch, r"sha256:.*more than the promised"),
+        (answering("/blobs/", 503), RegistryUnavailable, r"sha256:.*returned 503"),
+        (answering("/blobs/", 200, b"cut"), ContentMismatch, r"sha256:.*got 3 bytes, expected \d+"),
+        (answering("/blobs/", 200, b"x" * 5000), ContentMismatch, r"sha256:.*more than the expected"),
     ],
 )
 async def test_each_refusal_has_its_sentence_and_leaves_nothing(
@@ -393,7 +393,7 @@ async def test_a_server_that_is_down_is_reported_by_its_own_name(
         silent.bind(("127.0.0.1", 0))
         down = f"127.0.0.1:{silent.getsockname()[1]}"
         async with faulty(tmp_path / "r", guard) as address, Session() as session:
-            with pytest.raises(RegistryUnavailable, match=f"{down}, where registry {address} sends .* not answer"):
+            with pytest.raises(RegistryUnavailable, match=f"{down}, to which registry {address} .* not respond"):
                 await Puller(store, Registries(), session).pull(f"{address}/k")
 
 
@@ -419,7 +419,7 @@ async def test_a_manifest_that_breaks_off_is_reported_and_the_next_registry_aske
     ):
         await Pusher(store, Registries(), session).push("kubia", f"{address}/k")
         other = ImageStore(tmp_path / "other")
-        with pytest.raises(RegistryUnavailable, match=f"/k:latest: registry {mirror} breaks off"):
+        with pytest.raises(RegistryUnavailable, match=f"/k:latest: registry {mirror} interrupted the response"):
             await Puller(other, Registries(), session).pull(f"{mirror}/k")
         registries = Registries({address: Settings((f"http://{mirror}",))})
         assert (await Puller(other, registries, session).pull(f"{address}/k")).id == image.id
@@ -432,5 +432,5 @@ async def test_a_registry_that_sends_in_circles_is_reported(
         raise web.HTTPFound(request.path)
 
     async with faulty(tmp_path / "r", circle) as address, Session() as session:
-        with pytest.raises(RegistryError, match=r"/k:latest: registry 127.* redirects"):
+        with pytest.raises(RegistryError, match=r"/k:latest: too many redirects from registry 127"):
             await Puller(store, Registries(), session).pull(f"{address}/k")

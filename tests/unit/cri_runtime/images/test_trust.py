@@ -93,7 +93,7 @@ async def test_a_registry_without_tls_is_reported_with_its_remedy(tmp_path: Path
     async with faulty(tmp_path / "a", plain) as address, Session() as session:
         hosts = registries(tmp_path, f'["x.test"]\nmirrors = ["https://{address}"]')
         remote = Remote(session, hosts.endpoints("x.test")[0], "k")
-        with pytest.raises(RegistryUnavailable, match=r"TLS with registry .* fails .*insecure = true"):
+        with pytest.raises(RegistryUnavailable, match=r"TLS with registry .* failed .*insecure = true"):
             async with remote.request("GET", remote.url("manifests/v1"), "x.test/k"):
                 pass
 
@@ -168,7 +168,7 @@ def test_names_of_directories(tmp_path: Path, name: str) -> None:
     [
         ("hosts.toml", "[", "cannot read"),
         ("hosts.toml", 'host = "x"', r"write each host as \[host"),
-        ("hosts.toml", 'capabilities = ["fly"]', "no capability fly"),
+        ("hosts.toml", 'capabilities = ["fly"]', "unknown capability fly"),
         ("hosts.toml", 'client = [["a", "b", "c"]]', "pairs of a certificate and its key"),
         ("hosts.toml", 'ca = "nosuch.pem"', r"CA file .*nosuch\.pem"),
         ("client.cert", "", r"client\.cert has no key"),
@@ -260,7 +260,7 @@ async def test_a_login_is_checked(tmp_path: Path, faulty: Any, store: ImageStore
         for each in ("basic", "token", "open"):
             kind = each
             await puller.check_login(address, Auth("me", "right"))
-            with pytest.raises(RegistryDenied, match="does not know user me with this password") as caught:
+            with pytest.raises(RegistryDenied, match="rejected the credentials of user me") as caught:
                 await puller.check_login(address, Auth("me", "wr0ng"))
             assert "wr0ng" not in str(caught.value)
 
@@ -272,7 +272,7 @@ async def test_a_password_does_not_go_where_anybody_may_listen(tmp_path: Path, f
     async with faulty(tmp_path / "r", guard, serving(certificate)) as address, Session() as session:
         hosts = registries(tmp_path, f'["{address}"]\nca = "{certificate}"')
         remote = Remote(session, hosts.endpoints(address, Auth("me", "x"))[-1], "k")
-        with pytest.raises(RegistryError, match="where anybody may listen"):
+        with pytest.raises(RegistryError, match="be sent unencrypted"):
             async with remote.request("GET", remote.url("manifests/v1"), "k"):
                 pass
 

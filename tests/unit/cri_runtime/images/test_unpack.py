@@ -48,7 +48,7 @@ def test_files_keep_owner_mode_time_and_content(tar: Make, e: Make, unpacked: Ma
 
 @pytest.mark.parametrize("name", ["../evil", "a/../../evil", "/../evil", "./../evil", "..", ".wh...", "x/.wh..."])
 def test_names_that_leave_the_root_are_refused(name: str, tar: Make, e: Make, unpacked: Make, tmp_path: Path) -> None:
-    with pytest.raises(UnsafeLayer, match=r"leads out|whiteout of nothing"):
+    with pytest.raises(UnsafeLayer, match=r"escapes the root|invalid whiteout"):
         unpacked(tar(e(name, b"x")))
     assert not (tmp_path / "evil").exists()
 
@@ -179,7 +179,7 @@ def test_a_file_where_a_directory_was(tar: Make, e: Make, unpacked: Make) -> Non
 
 
 def test_a_path_through_a_file_is_refused(tar: Make, e: Make, unpacked: Make) -> None:
-    with pytest.raises(UnsafeLayer, match="no directory"):
+    with pytest.raises(UnsafeLayer, match="not a directory"):
         unpacked(tar(e("a", b"file"), e("a/b", b"x")))
 
 
@@ -188,7 +188,7 @@ def test_bounds(tar: Make, e: Make, unpacked: Make) -> None:
         unpacked(tar(*(e(f"f{n}", b"") for n in range(5))), limits=Limits(entries=3))
     with pytest.raises(UnsafeLayer, match="times its own size"):
         unpacked(gzip.compress(tar(e("big", bytes(3 << 20)))), limits=Limits(free_bytes=1 << 20, ratio=2))
-    with pytest.raises(UnsafeLayer, match="can have this name"):
+    with pytest.raises(UnsafeLayer, match="invalid file name"):
         unpacked(tar(e("x" * 300, b"")))
     with pytest.raises(UnsafeLayer, match="owner"):
         unpacked(tar(e("x", b"", uid=-1)))
@@ -306,9 +306,9 @@ def test_more_directories_than_are_remembered(tar: Make, e: Make, unpacked: Make
 
 
 def test_the_depth_is_bounded(tar: Make, e: Make, unpacked: Make) -> None:
-    with pytest.raises(UnsafeLayer, match="deep in one another"):
+    with pytest.raises(UnsafeLayer, match="nested more than"):
         unpacked(tar(e("/".join("a" * 500), b"x")))
-    with pytest.raises(UnsafeLayer, match="deep in one another"):
+    with pytest.raises(UnsafeLayer, match="nested more than"):
         unpacked(
             tar(
                 e("/".join("a" * 200)),
@@ -323,7 +323,7 @@ def test_a_truncated_layer_is_refused(tar: Make, e: Make, unpacked: Make) -> Non
     for cut in (700, 1024 + 2048 + 700):
         with pytest.raises(UnsafeLayer):
             unpacked(whole[:cut])
-    with pytest.raises(UnsafeLayer, match="neither an entry nor the end"):
+    with pytest.raises(UnsafeLayer, match="expected an entry or the end"):
         unpacked(tar(e("f", b""))[:512] + b"garbage!" * 200)
 
 

@@ -163,6 +163,6 @@ async def test_a_cancelled_pull_ends_its_processes(store: ImageStore, tar: Make,
 async def test_a_process_says_what_is_wrong_with_a_layer(store: ImageStore, tar: Make, e: Make) -> None:
     held = Held(store, tar(e("big", LARGE), e("../evil", b"x")))
     held.go.set()
-    with pytest.raises(UnsafeLayer, match=r'"../evil": leads out'):
+    with pytest.raises(UnsafeLayer, match=r'"../evil": escapes the root'):
         await held.run()
     assert children() == [] and [*held.scratch.iterdir()] == []
