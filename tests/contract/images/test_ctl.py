@@ -121,7 +121,7 @@ async def test_further_contexts(runtime: Any, kubia: Path, tmp_path: Path) -> No
         (["build", "DIR/node_modules"], "cannot read the Dockerfile DIR/node_modules/Dockerfile: No such file"),
         (["build", "-f", "DIR/nosuch", "DIR"], "cannot read the Dockerfile DIR/nosuch"),
         (["build", "-t", "Bad", "DIR"], 'invalid image name "Bad": the repository must be lowercase'),
-        (["build", "DIR"], "Dockerfile:1: base: no such image here, and base:latest: registry registry-1.docker.io"),
+        (["build", "DIR"], "Dockerfile:1: base: no such local image, and base:latest: registry registry-1.docker.io"),
         (["build", "--build-arg", "NO_SUCH_VARIABLE", "DIR"], "--build-arg NO_SUCH_VARIABLE: give it a value"),
         (["from-host", "no-such-program", "-t", "x"], 'no program "no-such-program" in '),
         (["pull", "127.0.0.1:1/x"], "127.0.0.1:1/x:latest: registry 127.0.0.1:1 does not respond (connection refused)"),
@@ -173,7 +173,7 @@ async def test_a_build_is_written_out(runtime: Any, kubia: Path, tmp_path: Path)
         "-o", f"type=oci,dest={tmp_path}/x.oci",
     )  # fmt: skip
     assert done.code == 0, done.err
-    assert " ---> Done anew: no step at this place was built before\n" in done.out
+    assert " ---> Done anew: no step at this position was built before\n" in done.out
     assert (out / "d/app.py").read_text() == APP
     with tarfile.open(tmp_path / "x.tar") as tar:
         assert tar.getnames() == ["d", "d/app.py"]

@@ -74,7 +74,7 @@ RUN id -G
 SHELL ["/bin/sh", "-e", "-c"]
 RUN false; echo not here
 """
-    with pytest.raises(StepFailed, match='Dockerfile:13: "false; echo not here" ended with exit code 1'):
+    with pytest.raises(StepFailed, match='Dockerfile:13: "false; echo not here" exited with code 1'):
         await build(text, lines=lines)
     assert lines == ["env arg /work /root", "form exec", "nobody", "build", "65534 77", "5"]
 
@@ -156,7 +156,7 @@ async def test_mounts_take_part_in_the_cache_by_content(build: Build) -> None:
     [
         ("--mount=source=none,target=/x", '"none" is not in the build context'),
         ("--mount=type=secret,id=s,required", 'the secret "s" is required'),
-        ("--network=host", "only for builds that are given --network host"),
+        ("--network=host", "only for builds with --network host"),
     ],
 )
 async def test_a_missing_mount_source_or_secret_is_named(build: Build, flag: str, message: str) -> None:
@@ -202,7 +202,7 @@ async def test_a_failed_command_tells_its_line_code_and_last_words(build: Build,
         await build("FROM base\n\nRUN echo out; echo err >&2; exit 42", tags=["x"])
     assert caught.value.line == 3
     assert str(caught.value) == (
-        'Dockerfile:3: "echo out; echo err >&2; exit 42" ended with exit code 42; its last output:\n    out\n    err'
+        'Dockerfile:3: "echo out; echo err >&2; exit 42" exited with code 42; last output:\n    out\n    err'
     )
     with pytest.raises(StepFailed, match=r'Dockerfile:2: cannot run "/no/such": .*no such program'):
         await build('FROM base\nRUN ["/no/such"]')

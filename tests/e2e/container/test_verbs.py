@@ -39,7 +39,7 @@ SLEEP = (*B, "sleep", "1000")
         (("--init", *B, "sh", "-c", "kill -9 $$"), 137, ""),
         (("--init", "busybox", "nosuch"), 127, "nosuch"),
         (("--memory=1k", "busybox"), 125, "Minimum memory limit allowed is 6MB"),
-        (("--device=/dev/nosuch", *B, "true"), 125, '"/dev/nosuch" is no device: No such file or directory\n'),
+        (("--device=/dev/nosuch", *B, "true"), 125, '"/dev/nosuch" is not a device: No such file or directory\n'),
         (("--cidfile=/no/such/id", *B, "true"), 125, "there is no directory /no/such"),
         (("-it", *B, "sh"), 125, "the input device is not a TTY"),
     ],

@@ -112,23 +112,23 @@ LONG = "ENV A=0123456789\n" + f"ENV A={'$A' * 10}\n" * 5
     [
         ("COPY nosuch /x", '"nosuch" is not in the build context'),
         ("COPY nosuch* /x", None),
-        ("COPY [ab] /x", "a target that is a directory ends in /"),
+        ("COPY [ab] /x", "a destination directory must end in /"),
         ("COPY ../../etc/passwd /x", "paths outside the context"),
-        ("COPY a d /x", "a target that is a directory ends in /"),
-        ("COPY d /x\nCOPY a /x/e/y", "is no directory in the image"),
-        ("COPY a /x\nCOPY d /x", "is no directory in the image"),
+        ("COPY a d /x", "a destination directory must end in /"),
+        ("COPY d /x\nCOPY a /x/e/y", "is not a directory in the image"),
+        ("COPY a /x\nCOPY d /x", "is not a directory in the image"),
         ("COPY d /x\nCOPY a /x", None),
         ("COPY --chown=nobody a /x", 'no user "nobody"'),
         ("COPY --chmod=rwx a /x", "octal mode"),
-        ("RUN true", "serves images only"),
+        ("RUN true", "only serves images"),
         ("EXPOSE 99999", "EXPOSE takes ports"),
         ("ARG S=FOO\nSTOPSIGNAL SIG$S", 'SIGTERM or 15, not "SIGFOO"'),
         ("STOPSIGNAL SIGRTMIN+3", None),
-        ("COPY --from=nosuch a b", "no such image here"),
+        ("COPY --from=nosuch a b", "no such local image"),
         (f"ADD --checksum=sha256:{'0' * 64} a /x", "--checksum is for URLs and git repositories"),
         ("COPY ${X:?needed} /", "X: needed"),
-        (f"{LONG}ENV A={'$A' * 10}", "a text becomes longer than"),
-        (f"ENV B={'0' * 10_000}\nENV B=${{B//0/{'x' * 1000}}}", "a text becomes longer than"),
+        (f"{LONG}ENV A={'$A' * 10}", "the expanded text is longer than"),
+        (f"ENV B={'0' * 10_000}\nENV B=${{B//0/{'x' * 1000}}}", "the expanded text is longer than"),
         (f"{LONG}ENV A=${{A%0*}}", "cannot be matched with a pattern"),
         (f"{LONG}ENV B=$A C=$A D=$A E=$A", "variables and labels are larger than"),
     ],
@@ -359,16 +359,16 @@ async def test_the_cache_survives_a_restart_and_the_loss_of_its_layer(
 async def test_wrong_requests_are_named(build: Build, builder: Builder, tmp_path: Any) -> None:
     with pytest.raises(InvalidReference):
         await build("FROM scratch", tags=["Bad Tag"])
-    with pytest.raises(BuildError, match="Dockerfile:1: nosuch: no such image here, and nosuch: not in registry"):
+    with pytest.raises(BuildError, match="Dockerfile:1: nosuch: no such local image, and nosuch: not in registry"):
         await build("FROM nosuch")
-    with pytest.raises(BuildError, match="'ctl image from-host PROGRAM --tag python:host' makes it"):
+    with pytest.raises(BuildError, match="create it with 'ctl image from-host PROGRAM --tag python:host'"):
         await build("FROM python:host")
     with pytest.raises(BuildError, match='no "Dockerfile" in the build context'):
         await builder.build(BuildRequest(None, None))
     with pytest.raises(DockerfileError, match="Dockerfile:2: unknown instruction RNU; did you mean RUN"):
         await build("FROM scratch\nRNU x")
     for epoch in ("noon", "9" * 17):
-        with pytest.raises(BuildError, match=f'is a number of seconds since 1970, not "{epoch}"'):
+        with pytest.raises(BuildError, match=f'must be a number of seconds since 1970, not "{epoch}"'):
             await build("FROM scratch", build_args={"SOURCE_DATE_EPOCH": epoch})
 
 
@@ -416,7 +416,7 @@ async def test_a_base_image_for_another_platform_is_reported(build: Any) -> None
     await build("FROM scratch", tags=("base",))
     result = await build("FROM --platform=linux/riscv64 base\nENV A=1")
     [warning] = [text for _, status, text in result.steps if status == "warning"]
-    assert warning == f"base is here for {Platform.host()}, and no registry has it for linux/riscv64"
+    assert warning == f"the local image base is for {Platform.host()}, and no registry has it for linux/riscv64"
 
 
 async def test_several_platforms_become_an_index(build: Build, store: ImageStore) -> None:
@@ -454,7 +454,7 @@ async def test_a_linked_layer_is_safe_from_sweeps_on_another_stage(
 
 async def test_an_index_has_no_programs_for_another_platform(build: Build, store: ImageStore) -> None:
     await build("FROM scratch\nCOPY a /a", {"a": "A"}, tags=["base"])
-    with pytest.raises(BuildError, match=r"base: no such image here for linux/riscv64, and .* not in registry"):
+    with pytest.raises(BuildError, match=r"base: no such local image for linux/riscv64, and .* not in registry"):
         await build("FROM base", platform=f"{Platform.host()},linux/riscv64", tags=["app"])
     assert [image.repo_tags for image in store.images()] == [("docker.io/library/base:latest",)]
 
@@ -509,5 +509,5 @@ async def test_a_command_is_done_anew_with_another_network_or_secret(
 
 async def test_commands_for_another_machine_are_refused_with_the_way_out(build: Build, builder: Builder) -> None:
     builder.runner = object()  # type: ignore[assignment]  # never asked
-    with pytest.raises(StepFailed, match="runs no programs for riscv64: let RUN be in a stage FROM --platform="):
+    with pytest.raises(StepFailed, match="cannot run programs for riscv64: move RUN to a stage FROM --platform="):
         await build("FROM scratch\nCOPY a /a\nRUN /a", {"a": "A"}, platform="linux/riscv64")

@@ -54,7 +54,7 @@ async def test_a_login_in_a_url_is_for_its_server_alone(build: Any, site: Site, 
     assert any("ADD http://xxxxx@127.0.0.1" in entry.created_by for entry in first.image.config.history)
     with pytest.raises(StepFailed) as failure:
         await build(f"FROM scratch\nADD {site.base.replace('//', '//me:hunter2@')}/none /a")
-    assert "answers 404" in str(failure.value) and "hunter2" not in str(failure.value)
+    assert "returned 404" in str(failure.value) and "hunter2" not in str(failure.value)
     kept = b"".join(path.read_bytes() for path in store.root.rglob("*") if path.is_file())
     assert "hunter2" not in "".join(said) and b"hunter2" not in kept
 
@@ -101,8 +101,8 @@ async def test_a_known_checksum_is_not_fetched_again(build: Any, site: Site) -> 
 @pytest.mark.parametrize(
     ("add", "message"),
     [
-        ("{}/none /x", "answers 404"),
-        ("http://127.0.0.1:1/x /x", "does not answer"),
+        ("{}/none /x", "returned 404"),
+        ("http://127.0.0.1:1/x /x", "did not respond"),
         ("{}/f/ /d/", "no file name"),
         ("--checksum=md5:1 {}/f/x /x", "not a digest"),
     ],
