@@ -114,18 +114,18 @@ def change_merged(files: Sequence[Path], edit: Callable[[Config], None]) -> Path
         old, new = entries(before, section), entries(after, section)
         for name in [name for name in old | new if old.get(name) != new.get(name)]:
             path = next((path for path in existing if name in entries(configs[path], section)), existing[0])
-            change(path, partial(put, section=section, name=name, said=new.get(name)))
+            change(path, partial(put, section=section, name=name, value=new.get(name)))
     if before["current-context"] != after["current-context"]:
         change(existing[0], lambda config: config.update({"current-context": after["current-context"]}))
     return existing[0]
 
 
-def put(config: Config, section: str, name: str, said: Config | None) -> None:
-    """Replace an entry in place, or append a new one. If ``said`` is None, remove the entry. Pure."""
+def put(config: Config, section: str, name: str, value: Config | None) -> None:
+    """Replace an entry in place, or append a new one. If ``value`` is None, remove the entry. Pure."""
     others = config.get(section) or []
     names = [str(entry.get("name")) for entry in others]
     index = names.index(name) if name in names else len(names)
-    added = [] if said is None else [{"name": name, SECTIONS[section]: said}]
+    added = [] if value is None else [{"name": name, SECTIONS[section]: value}]
     config[section] = [*others[:index], *added, *others[index + 1 :]]
 
 

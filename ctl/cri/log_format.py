@@ -50,8 +50,8 @@ class Printer:
     since: float = 0.0
     stream: str = ""
     timestamps: bool = False
-    room: int = -1  # bytes left; -1 is no limit
-    _fresh: bool = True  # the next entry begins a line
+    bytes_left: int = -1  # -1 means no limit
+    _at_line_start: bool = True
 
     def render(self, entries: Iterable[Entry]) -> Iterator[tuple[str, bytes]]:
         """(stream, bytes) to write, in order."""
@@ -60,10 +60,10 @@ class Printer:
     def _text(self, entry: Entry) -> bytes:
         if (self.stream and entry.stream != self.stream) or (self.since and seconds_of(entry) < self.since):
             return b""
-        prefix = f"{entry.stamp} ".encode() if self.timestamps and self._fresh else b""
-        self._fresh = not entry.partial
+        prefix = f"{entry.stamp} ".encode() if self.timestamps and self._at_line_start else b""
+        self._at_line_start = not entry.partial
         text = prefix + entry.text
-        if self.room >= 0:
-            text = text[: self.room]
-            self.room -= len(text)
+        if self.bytes_left >= 0:
+            text = text[: self.bytes_left]
+            self.bytes_left -= len(text)
         return text

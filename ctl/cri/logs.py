@@ -52,7 +52,7 @@ async def logs(
         raise CtlError(f"{path} does not exist: the container has not started, or its log was removed") from None
     reader.seek_tail(tail)
     _print(printer, reader)
-    while follow and printer.room and await _is_running(cri, container_id):
+    while follow and printer.bytes_left and await _is_running(cri, container_id):
         _print(printer, reader)
         await asyncio.sleep(FOLLOW_S)
     _print(printer, reader)
