@@ -83,11 +83,11 @@ def test_a_message_may_be_one_value(tmp_path: Path) -> None:
         (
             "optional string a",
             "json: alway",
-            '"alway" does not suit a scalar field; allowed are always; pointer; null; ',
+            '"alway" is not valid for a scalar field; expected always; pointer; null; ',
         ),
-        ("map<string, string> a", "json: always; set", '"set" does not suit a map field; allowed are always; atomic; '),
-        ("optional string a", "json:", '"" does not suit a scalar field; allowed are always; '),
-        ("optional string a", "json: always; pointer", '"always; pointer" contradict each other: leave out one'),
+        ("map<string, string> a", "json: always; set", '"set" is not valid for a map field; expected always; atomic; '),
+        ("optional string a", "json:", '"" is not valid for a scalar field; expected always; '),
+        ("optional string a", "json: always; pointer", '"always; pointer" contradict each other: remove one'),
     ],
 )
 def test_an_unknown_word_is_named_with_its_place(tmp_path: Path, declaration: str, comment: str, message: str) -> None:
@@ -100,7 +100,7 @@ def test_an_unknown_encoding_is_named_with_its_place(tmp_path: Path) -> None:
     with pytest.raises(SystemExit) as caught:
         table(tmp_path, "message M {  // json: tme\n}\n")
     assert str(caught.value).startswith(
-        'x.proto:5: json: "tme" does not suit a message; allowed is one of either, duration, '
+        'x.proto:5: json: "tme" is not valid for a message; expected one of either, duration, '
     )
 
 
