@@ -55,7 +55,7 @@ async def recover(runtime: World, sandboxes: Sandboxes, containers: Containers) 
 
 def _set_aside_damaged(runtime: World, containers: list[ContainerRecord], unreadable: list[Path]) -> set[str]:
     """Remove the unreadable records that protect no data, such as those that a crash has interrupted. The others stay,
-    and ``world.unreadable`` lists them. Returns the ids of the containers that are not loaded, but keep their files."""
+    and ``runtime.unreadable`` lists them. Returns the ids of containers that are not loaded, but keep their files."""
     damaged = {path.stem for path in unreadable if path.suffix == ".json"}
     preserved = {name for name in damaged if _has_files(runtime, name)}
     needed = set(damaged if preserved else ())  # any of them may be the sandbox of such a container

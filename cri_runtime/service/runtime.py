@@ -49,7 +49,7 @@ F = TypeVar("F", cri.PodSandboxFilter, cri.ContainerFilter)
 class Parts:
     """The objects that the service calls."""
 
-    world: World
+    runtime: World
     sandboxes: Sandboxes
     containers: Containers
     execs: Execs
@@ -65,12 +65,12 @@ class RuntimeService(RuntimeServiceServicer):
     """See runtime.proto for each rpc."""
 
     def __init__(self, parts: Parts) -> None:
-        self._runtime = parts.world
+        self._runtime = parts.runtime
         self._sandboxes = parts.sandboxes
         self._containers = parts.containers
         self._execs = parts.execs
         self._stats = parts.stats
-        self._metrics = metrics.Metrics(parts.world, parts.layers)
+        self._metrics = metrics.Metrics(parts.runtime, parts.layers)
         self._streaming = parts.streaming
         self._config = parts.config
 
