@@ -161,7 +161,7 @@ async def test_without_a_runtime_there_is_a_way_out(runtime: Any, short_dir: Pat
     runtime.endpoint = f"unix://{short_dir}/none.sock"
     done = await runtime.ctl("ls")
     assert done.code == 1
-    assert f"no container runtime answers at {runtime.endpoint}" in done.err
+    assert f"cannot connect to a container runtime at {runtime.endpoint}" in done.err
     assert "ctl up" in done.err
 
 
@@ -173,7 +173,7 @@ async def test_a_build_is_written_out(runtime: Any, kubia: Path, tmp_path: Path)
         "-o", f"type=oci,dest={tmp_path}/x.oci",
     )  # fmt: skip
     assert done.code == 0, done.err
-    assert " ---> Done anew: no step at this position was built before\n" in done.out
+    assert " ---> Cache miss: no step at this position was built before\n" in done.out
     assert (out / "d/app.py").read_text() == APP
     with tarfile.open(tmp_path / "x.tar") as tar:
         assert tar.getnames() == ["d", "d/app.py"]

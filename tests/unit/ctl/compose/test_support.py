@@ -163,7 +163,7 @@ def test_up_warns_of_what_depends_on_other_keys(project, capsys):
     steps = up.Up(Recorder(), loaded)
     steps.create_resources()
     steps.body_of("warned", loaded.services["warned"], [])
-    assert re.findall(r"Warning: (.*?):.*ignores: (.*)", capsys.readouterr().err) == [
+    assert re.findall(r"Warning: (.*?):.*unsupported keys: (.*)", capsys.readouterr().err) == [
         ('network "theirs"', "internal of an external network"),
         ('secret "key"', "template_driver"),
         (

@@ -127,7 +127,7 @@ def test_partial_entries_are_one_line() -> None:
 def test_streams_times_and_sizes_are_cut() -> None:
     assert rendered(LOG, stream="stderr") == b"err\n"
     assert rendered(LOG, since=log_format.parse_since("2026-01-31T12:00:02Z")) == b"two, and its end\n\n"
-    assert rendered(LOG, room=5) == b"one\ne"
+    assert rendered(LOG, bytes_left=5) == b"one\ne"
 
 
 @pytest.mark.parametrize(("lines", "start"), [(0, b""), (1, b"2026-01-31T12:00:04Z"), (2, b"2026-01-31T12:00:02Z")])
