@@ -1,6 +1,6 @@
 """Applies a new address of this host, or a new range for load balancers, while pods keep running.
 
-``settle`` chooses the new settings. This module stops the components that use the old ones, and notifies the nodes of
+``resolve_settings`` chooses new settings. This module stops the components with the old ones, and notifies the nodes of
 their control plane's new address. The supervisor triggers this through ``ctl.local.service`` when it detects a change.
 """
 

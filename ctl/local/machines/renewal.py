@@ -117,7 +117,7 @@ def _request(layout: Layout, node: Node, servers: list[str]) -> None:
 
 
 def _http_addresses(servers: list[str]) -> Iterator[tuple[str, int]]:
-    """Where the HTTP API next to each gRPC address can be, the default port first: see ``settings.beside``. Pure."""
+    """Candidate HTTP API addresses for each gRPC address, the default first: see ``avoid_port_collisions``. Pure."""
     for step in (0, 1, -2, -1):
         for host, port in map(discovery.split_address, servers):
             yield host, port - PORTS["apiserver"] + PORTS["rest"] + step

@@ -84,7 +84,7 @@ def test_up_adds_to_what_others_have_and_purge_takes_back_only_that(home: Path) 
     file.parent.mkdir(parents=True)
     file.write_text(THEIRS)
     file.chmod(0o640)
-    assert "before it was prod" in tell(home.parent / "state")
+    assert "previously prod" in tell(home.parent / "state")
     text = file.read_text()
     assert file.stat().st_mode & 0o777 == 0o640
     assert parse(text)["current-context"] == "knarr-2", "the name knarr is another's"
@@ -139,7 +139,7 @@ def test_another_cluster_takes_no_ones_place_and_flags_are_remembered(home: Path
     assert "--kubeconfig=" in tell(other) and not file.exists()
     assert "HTTP API is off" in tell(tmp_path / "state", rest=False) and not file.exists()
     file.write_text(THEIRS)
-    assert "stays prod" in tell(tmp_path / "state", keep_context=True)
+    assert "is still prod" in tell(tmp_path / "state", keep_context=True)
 
 
 def test_clusters_with_the_same_last_name_keep_apart_in_all_files_that_kubectl_merges(

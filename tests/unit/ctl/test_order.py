@@ -32,7 +32,7 @@ def test_control_planes_come_first() -> None:
 
 def test_another_control_plane_that_is_down_comes_before_an_upgrade() -> None:
     [why] = obstacles(NEW, "a", [machine("a", OLD), machine("b", OLD, member=None), machine("c", OLD)])
-    assert "the cluster needs b meanwhile" in why
+    assert "the cluster needs b during the upgrade" in why
 
 
 def test_further_nodes_of_this_machine_are_upgraded_with_it() -> None:

@@ -56,7 +56,7 @@ def test_the_api_servers_are_shown_when_nobody_tells_the_nodes() -> None:
         # Cut off, but it still takes itself for the leader of its term:
         ({A: Member(1, 1, 4, 9), B: Member(2, 2, 5, 9), C: Member(3, 2, 5, 9)}, ["a is cut off"]),
         ({A: Member(1, 0, 4, 9), B: Member(2, 2, 5, 9), C: Member(3, 2, 5, 9)}, ["a is cut off"]),
-        ({A: Member(1, 1, 4, 9999), B: Member(2, 1, 4, 9), C: Member(3, 1, 4, 9999)}, ["b is behind"]),
+        ({A: Member(1, 1, 4, 9999), B: Member(2, 1, 4, 9), C: Member(3, 1, 4, 9999)}, ["the store member on b"]),
         ({A: Member(1, 1, 4, 9), B: Member(2, 1, 4, 9)}, ["the cluster needs both"]),
     ],
 )
@@ -76,7 +76,7 @@ def test_a_deleted_node_that_is_back_is_named() -> None:
 
 def test_a_silent_node_is_reported() -> None:
     [sentence] = advice(machines([node("a", A), node("b", B, "Unknown")], {A: Member(1, 1, 1, 1)}))
-    assert sentence.startswith("node b does not report")
+    assert sentence.startswith("node b is not ready")
 
 
 def test_a_member_whose_node_somebody_deleted_is_reported_by_its_name() -> None:
