@@ -1,1 +1,1 @@
-"""Explains a cluster from its objects: what changed, why something is as it is, and what belongs together. Pure."""
+"""Explains a cluster from its objects: what changed, why an object is in its state, and how objects relate. Pure."""

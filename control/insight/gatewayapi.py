@@ -22,7 +22,7 @@ Json = Mapping[str, Any]
 
 
 def gateway_kind(obj: Any) -> str:
-    """The kind of an object if it is one of ``RESOURCES``, else "". Other API groups have a Gateway, too."""
+    """The kind of an object if it is one of ``RESOURCES``, else "". Other API groups also define a Gateway."""
     version, kind = type_name(obj) or ("", "")
     return kind if version.startswith(f"{names.GROUP}/") and kind in RESOURCES else ""
 
@@ -48,7 +48,7 @@ class Status:
 
     @property
     def is_reported(self) -> bool:
-        """Whether a controller has written it. The defaults of the CRDs have the status Unknown."""
+        """Whether a controller has written the status. The defaults of the CRDs have the status Unknown."""
         return bool(self._conditions)
 
     @property
@@ -98,7 +98,7 @@ class Listener(NamedTuple):
 
     @property
     def failure(self) -> str:
-        """Why the listener does not work as specified; "" if no condition says so."""
+        """Why the listener does not work as specified; "" if no condition reports a problem."""
         return self.status.failure("Conflicted", "Accepted", "ResolvedRefs", "Programmed")
 
     def __str__(self) -> str:
@@ -131,7 +131,7 @@ def addresses_of(gateway: Any) -> list[str]:
 
 
 def service_key(gateway: Any) -> str:
-    """The key of the Service that a Gateway has if its class is ours."""
+    """The key of the Service that knarr creates for a Gateway of its own class."""
     return f"{gateway.metadata.namespace}/{names.service_name(gateway.metadata.name)}"
 
 
@@ -170,7 +170,7 @@ def parents_of(route: Any) -> list[Parent]:
 
 
 def hostnames_on(route: Any, listener: Listener) -> list[str]:
-    """The hostnames that both a route and a listener match. "" stands for all."""
+    """The hostnames that both a route and a listener match. "" matches all hostnames."""
     hostnames = [name for name in spec_of(route).get("hostnames") or [""] if intersect(listener.hostname, name)]
     return [max(name, listener.hostname, key=lambda name: len(name.lstrip("*"))) for name in hostnames]
 

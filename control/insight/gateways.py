@@ -42,9 +42,9 @@ def report(
     if not issues:
         return answer(obj, f"{name} {healthy}.", reasons, steps, is_problem=False)
     first, *others = {issue.text: issue for issue in issues}.values()
-    more = [because(f"It also {issue.text}.", about=issue.cause) for issue in others]
+    other_reasons = [because(f"It also {issue.text}.", about=issue.cause) for issue in others]
     steps = [step for issue in issues for step in issue.steps]
-    return answer(obj, f"{name} {first.text}.", [*more, *reasons], steps, cause=first.cause)
+    return answer(obj, f"{name} {first.text}.", [*other_reasons, *reasons], steps, cause=first.cause)
 
 
 def check_freshness(status: Status, controller: str, scope: str = "") -> Issue | None:
@@ -54,10 +54,10 @@ def check_freshness(status: Status, controller: str, scope: str = "") -> Issue |
     steps = [("ctl get pods -A", f"check that the controller {controller or 'of its GatewayClass'} is running")]
     if controller == names.CONTROLLER:
         steps = [("ctl status", "check that the controllers are running")]
-    who = f"the controller {controller}" if controller else "its controller"
+    subject = f"the controller {controller}" if controller else "its controller"
     if status.outdated:
-        return Issue(f"has a change that {who} has not processed: {status.outdated}", steps)
-    return Issue(f"has no status{scope}: {who} has not processed it", steps)
+        return Issue(f"has a change that {subject} has not processed: {status.outdated}", steps)
+    return Issue(f"has no status{scope}: {subject} has not processed it", steps)
 
 
 def edit_step(obj: Any, purpose: str) -> Step:

@@ -1,4 +1,4 @@
-"""The fate of an object that is gone, from its history and its events. Pure."""
+"""Explains the deletion of an object from its history and its events. Pure."""
 
 from collections.abc import Sequence
 from typing import Any
@@ -8,36 +8,38 @@ from control.insight.world import World
 from protos.knarr import insight_pb2 as pb
 
 CULPRITS = {
-    "system:kube-controller-manager": "the controllers of the cluster",
-    "system:kube-scheduler": "the scheduler, to make room for a more important pod",
-    "system:node": "the kubelet, after its containers had ended",
-    "system:local": "somebody on this machine, or the API server itself",
+    "system:kube-controller-manager": "the cluster's controllers",
+    "system:kube-scheduler": "the scheduler, to make room for a pod with a higher priority",
+    "system:node": "the kubelet, after its containers had stopped",
+    "system:local": "a user on this host, or the API server itself",
 }
 ENDINGS = ("Killing", "Evicted", "Preempted", "TaintManagerEviction", "Failed", "BackOff", "OOMKilling", "Unhealthy")
 
 
 def why_gone(last: Any, versions: Sequence[pb.Version], world: World) -> pb.WhyResponse:
-    """Explain who deleted an object and why. ``last``: its last state; ``versions``: its history, the newest first."""
-    name, gone = f"{kind_name(last)} {last.metadata.name}", versions[0]
-    asked = next((version for version in versions if version.verb == "update deletion"), gone)
-    who = next((text for user, text in CULPRITS.items() if asked.user.startswith(user)), asked.user or "somebody")
-    reasons = [because(f"It was deleted by {who}.")]
+    """Explain who deleted an object and why. ``last`` is its last state, ``versions`` its history, newest first."""
+    name, deletion = f"{kind_name(last)} {last.metadata.name}", versions[0]
+    request = next((version for version in versions if version.verb == "update deletion"), deletion)
+    actor = next((text for user, text in CULPRITS.items() if request.user.startswith(user)), request.user)
+    reasons = [because(f"It was deleted by {actor or 'an unknown user'}.")]
     owner = next((owner for owner in last.metadata.ownerReferences if owner.controller), None)
     if owner is not None:
-        reasons.append(because(f"It belonged to {owner.kind} {owner.name}, which makes another one if it needs it."))
-    target = [c for c in getattr(last.status, "conditions", ()) if c.type == "DisruptionTarget"] if _has(last) else []
+        reasons.append(because(f"It was owned by {owner.kind} {owner.name}, which creates a replacement if needed."))
+    target = (
+        [c for c in getattr(last.status, "conditions", ()) if c.type == "DisruptionTarget"] if _has_status(last) else []
+    )
     reasons += [because(sentence(condition.message)) for condition in target if condition.message]
-    endings = [event for event in world.events(last) if event.reason in ENDINGS or event.type == "Warning"]
-    if endings:
-        reasons.append(because("Its last events:", [sentence(event.message) for event in endings[-4:]]))
-    steps = [(f"ctl history {named(last)}{within(last)}", "see its whole story")]
+    events = [event for event in world.events(last) if event.reason in ENDINGS or event.type == "Warning"]
+    if events:
+        reasons.append(because("Its last events:", [sentence(event.message) for event in events[-4:]]))
+    steps = [(f"ctl history {named(last)}{within(last)}", "show its full history")]
     if owner is not None:
-        steps.append((f"ctl why {owner.kind.lower()}/{owner.name}{within(last)}", "see what its owner does now"))
+        steps.append((f"ctl why {owner.kind.lower()}/{owner.name}{within(last)}", "check the state of its owner"))
     else:
-        steps.append((f"ctl undo {named(last)}{within(last)}", "create it again"))
-    when = f" at {gone.time[11:19]} UTC" if gone.time else ""
-    return answer(last, f"{name} is gone: it was deleted{when}.", reasons, steps)
+        steps.append((f"ctl undo {named(last)}{within(last)}", "recreate it"))
+    when = f" at {deletion.time[11:19]} UTC" if deletion.time else ""
+    return answer(last, f"{name} no longer exists: it was deleted{when}.", reasons, steps)
 
 
-def _has(obj: Any) -> bool:
+def _has_status(obj: Any) -> bool:
     return "status" in obj.DESCRIPTOR.fields_by_name

@@ -1,4 +1,4 @@
-"""Why a claim is not bound, a node is not ready, a namespace does not end, and the like for all other kinds. Pure."""
+"""Explains claims, nodes and namespaces, and has a generic explanation for all other kinds. Pure."""
 
 from collections import Counter
 from collections.abc import Callable, Iterable
@@ -15,7 +15,7 @@ from protos.knarr import insight_pb2 as pb
 LEASES = "kube-node-lease"
 GOOD = ("True", "")
 BAD_IF_TRUE = ("Pressure", "Unavailable", "Failure", "Failed", "Remaining")
-"""Endings of the types of conditions that report a problem when they are true."""
+"""Suffixes of the condition types that report a problem when they are True."""
 
 
 def why_claim(claim: core.PersistentVolumeClaim, world: World) -> pb.WhyResponse:
@@ -29,18 +29,18 @@ def why_claim(claim: core.PersistentVolumeClaim, world: World) -> pb.WhyResponse
     if actions.volume is not None:
         text = f"{name} is about to be bound to volume {actions.volume.metadata.name}."
         return answer(claim, text, is_problem=False)
-    misfits = [because(f"Volume {v.metadata.name} does not fit: {claims.misfit(v, claim)}.") for v in volumes]
+    mismatches = [because(f"Volume {v.metadata.name} does not match: {claims.misfit(v, claim)}.") for v in volumes]
     if actions.reason == "WaitForFirstConsumer":
         users = [p for p in world.list("pods", claim.metadata.namespace) if claim.metadata.name in claims.used_by(p)]
         if not users:
-            text = f"{name} is not bound yet, because no pod uses it: its storage class waits for the first one."
+            text = f"{name} is not bound yet, because no pod uses it: its storage class waits for the first consumer."
             return answer(claim, text, is_problem=False)
-        return answer(claim, f"{name} waits until {named(users[0])} has a node.", cause=users[0])
-    steps = [("ctl get storageclasses", "see the classes; the default one makes volumes by itself")]
-    wanted, cause = claim.spec.storageClassName, sentence(actions.message)
+        return answer(claim, f"{name} is waiting for {named(users[0])} to be scheduled.", cause=users[0])
+    steps = [("ctl get storageclasses", "list the storage classes; the default class provisions volumes automatically")]
+    class_name, cause = claim.spec.storageClassName, sentence(actions.message)
     if actions.reason == "ProvisioningFailed" and storage_class is None:
-        cause = f"its storage class {wanted} does not exist." if world.lacks("storageclasses", wanted) else ""
-    return answer(claim, f"{name} is not bound" + (f": {cause}" if cause else "."), misfits[:5], steps)
+        cause = f"its storage class {class_name} does not exist." if world.lacks("storageclasses", class_name) else ""
+    return answer(claim, f"{name} is not bound" + (f": {cause}" if cause else "."), mismatches[:5], steps)
 
 
 def _reach(claim: core.PersistentVolumeClaim, world: World) -> Callable[[core.PersistentVolume], bool]:
@@ -56,54 +56,58 @@ def why_node(node: core.Node, world: World) -> pb.WhyResponse:
     ready = meta.find_condition(node.status.conditions, "Ready")
     lease = world.get("leases", f"{LEASES}/{node.metadata.name}")
     last_report = [f"Its kubelet last reported {ago(lease.spec.renewTime, world.now)}."] if lease is not None else []
-    pressed = [c for c in node.status.conditions if c.type.endswith("Pressure") and c.status == "True"]
-    reasons = [because(f"{c.type}: {sentence(c.message or c.reason)}") for c in pressed]
+    pressures = [c for c in node.status.conditions if c.type.endswith("Pressure") and c.status == "True"]
+    reasons = [because(f"{c.type}: {sentence(c.message or c.reason)}") for c in pressures]
     if ready is None or ready.status == "Unknown":
-        text = f"{name} is not ready: its kubelet does not report any more."
-        why = "Nodes count as lost after 40 seconds. Their pods are replaced elsewhere after 5 minutes."
-        steps = [("ctl status", "see whether the kubelet of this machine runs, and why it ended")]
-        return answer(node, text, [*last_report, why, *reasons], steps)
+        text = f"{name} is not ready: its kubelet has stopped reporting."
+        note = (
+            "A node is considered unreachable after 40 seconds. Its pods are replaced on other nodes after 5 minutes."
+        )
+        steps = [("ctl status", "check whether the kubelet on this host is running, or why it exited")]
+        return answer(node, text, [*last_report, note, *reasons], steps)
     if ready.status == "False":
         steps = [
-            ("ctl status", "see the components of this machine"),
-            ("ctl doctor", "look for problems of the machine"),
+            ("ctl status", "check the components on this host"),
+            ("ctl doctor", "check the host for problems"),
         ]
         return answer(
             node, f"{name} is not ready: {sentence(ready.message or ready.reason)}", [*last_report, *reasons], steps
         )
     if node.spec.unschedulable:
-        text = f"{name} is ready, but closed for new pods (cordoned)."
-        return answer(node, text, reasons, [(f"ctl uncordon {node.metadata.name}", "open it again")])
-    if pressed:
-        short = listed([each.type.removesuffix("Pressure").lower() for each in pressed])
-        steps = [("ctl top pods -A", "see which pods use most"), ("ctl top nodes", "see how full the nodes are")]
-        return answer(node, f"{name} is short of {short}, so it takes fewer pods.", reasons, steps)
+        text = f"{name} is ready, but unschedulable (cordoned)."
+        return answer(node, text, reasons, [(f"ctl uncordon {node.metadata.name}", "make it schedulable again")])
+    if pressures:
+        resource_names = listed([condition.type.removesuffix("Pressure").lower() for condition in pressures])
+        steps = [("ctl top pods -A", "find the pods with the highest usage"), ("ctl top nodes", "show node usage")]
+        return answer(node, f"{name} is under {resource_names} pressure, so it accepts fewer pods.", reasons, steps)
     return answer(node, f"{name} is ready.", last_report, is_problem=False)
 
 
 def why_namespace(namespace: core.Namespace, world: World, kinds: Iterable[str]) -> pb.WhyResponse:
-    """Explain why a namespace does not end. ``kinds``: the plurals of all kinds that it may have objects of."""
+    """Explain why a namespace is still terminating. ``kinds`` are the plurals of all namespaced kinds."""
     name = f"Namespace {namespace.metadata.name}"
     if not meta.is_deleting(namespace):
         return answer(namespace, f"{name} is active.", is_problem=False)
     reasons, steps = [], {}
     for plural in kinds:
-        left = list(world.list(plural, namespace.metadata.name))
-        if not left or plural.startswith("events"):
+        remaining = list(world.list(plural, namespace.metadata.name))
+        if not remaining or plural.startswith("events"):
             continue
-        finalizers = Counter(each for obj in left for each in obj.metadata.finalizers)
-        why = [
-            f"{count(number, 'object')} with the finalizer {each}: whoever set that removes it."
-            for each, number in finalizers.items()
+        finalizers = Counter(finalizer for obj in remaining for finalizer in obj.metadata.finalizers)
+        details = [
+            f"{count(number, 'object')} with the finalizer {finalizer}: the controller that set it must remove it."
+            for finalizer, number in finalizers.items()
         ]
-        reasons.append(because(f"{plural}: {listed([obj.metadata.name for obj in left])}", why, about=left[0]))
-        steps[f"ctl why {named(left[0])} -n {namespace.metadata.name}"] = "see why this object does not go"
+        reasons.append(
+            because(f"{plural}: {listed([obj.metadata.name for obj in remaining])}", details, about=remaining[0])
+        )
+        steps[f"ctl why {named(remaining[0])} -n {namespace.metadata.name}"] = "find out why this object still exists"
     reasons += [
         because(sentence(condition.message))
         for condition in namespace.status.conditions
         if condition.type == "NamespaceDeletionContentFailure" and condition.status == "True"
     ]
-    text = f"{name} is being deleted, and waits for {'what is still in it' if reasons else 'its finalizers'}."
+    text = f"{name} is being deleted, and is waiting for {'its remaining objects' if reasons else 'its finalizers'}."
     return answer(namespace, text, reasons, list(steps.items())[:3])
 
 
@@ -111,21 +115,21 @@ def why_anything(obj: Any, world: World) -> pb.WhyResponse:
     """Explain an object of any kind from what all kinds have: deletion, conditions and events."""
     name = f"{kind_name(obj)} {obj.metadata.name}"
     if meta.is_deleting(obj):
-        waits = listed(list(obj.metadata.finalizers))
-        why = ["Whoever set a finalizer removes it after cleaning up."]
+        finalizers = listed(list(obj.metadata.finalizers))
+        notes = ["The controller that set a finalizer removes it after cleaning up."]
         if not obj.metadata.finalizers:
             return answer(obj, f"{name} is being deleted.")
-        look = f"ctl get {named(obj)}{within(obj)} -o yaml", "see its finalizers"
-        text = f"{name} is being deleted, and waits for the finalizer {waits}."
-        return answer(obj, text, why, [look, remedies.without_finalizers(obj)])
+        show = f"ctl get {named(obj)}{within(obj)} -o yaml", "show its finalizers"
+        text = f"{name} is being deleted, and is waiting for the finalizer {finalizers}."
+        return answer(obj, text, notes, [show, remedies.without_finalizers(obj)])
     conditions = getattr(getattr(obj, "status", None), "conditions", ())
-    bad = [
+    problems = [
         because(f"{condition.type}: {sentence(condition.message or condition.reason or condition.status)}")
         for condition in conditions
         if hasattr(condition, "status") and (condition.status == "True") == condition.type.endswith(BAD_IF_TRUE)
     ]
     warnings = [event for event in world.events(obj) if event.type == "Warning"][-3:]
-    bad += [because(f"{ago(event.lastTimestamp, world.now)}: {sentence(event.message)}") for event in warnings]
-    if bad:
-        return answer(obj, f"{name} reports a problem.", bad)
-    return answer(obj, f"{name} reports no problem.", is_problem=False)
+    problems += [because(f"{ago(event.lastTimestamp, world.now)}: {sentence(event.message)}") for event in warnings]
+    if problems:
+        return answer(obj, f"{name} reports a problem.", problems)
+    return answer(obj, f"{name} reports no problems.", is_problem=False)

@@ -1,4 +1,4 @@
-"""Traces in OpenTelemetry's form, for collectors. Pure."""
+"""Converts traces to the OpenTelemetry protocol (OTLP), for collectors. Pure."""
 
 from typing import Any
 
@@ -6,7 +6,7 @@ from control.api.times import parse_rfc3339
 from protos.knarr import insight_pb2 as pb
 
 PATH = "/v1/traces"
-"""Where a collector takes traces, below its URL."""
+"""The path at which a collector accepts traces, relative to its URL."""
 
 
 def request_of(trace: pb.TraceResponse) -> dict[str, Any]:

@@ -1,4 +1,4 @@
-"""``ctl why`` without a name: everything that is not as wanted, the worst first. Pure."""
+"""``ctl why`` without a name: all objects that need attention, the most severe first. Pure."""
 
 from collections.abc import Iterator
 from typing import Any
@@ -18,40 +18,42 @@ PLURALS = (
     *(gateway_api.GATEWAYS, *gateway_api.ROUTES.values()),
 )
 EXPLAINED_MAX = 200
-"""How many objects are examined. Each may cost a run of the scheduler, or questions to a node."""
+"""The maximum number of objects to check. Each may cost a scheduler run or requests to a node."""
 
 
 def overview(world: World, namespace: str, plural: str = "") -> pb.WhyResponse:
-    """The problems of a namespace ("" is all), or only those of one kind. A workload stands for its pods."""
+    """The problems in a namespace ("" for all), or only those of one kind. A workload represents its pods."""
     objects = sorted(_objects(world, namespace, plural), key=lambda obj: not state_of(obj, world)[1])
-    answers = [(obj, followed(obj, world)) for obj in objects[:EXPLAINED_MAX]]
-    problems = sorted(((obj, each) for obj, each in answers if each.is_problem), key=lambda it: _rank(it[0], world))
+    results = [(obj, followed(obj, world)) for obj in objects[:EXPLAINED_MAX]]
+    problems = sorted(
+        ((obj, result) for obj, result in results if result.is_problem), key=lambda it: _rank(it[0], world)
+    )
     where = f"in namespace {namespace}" if namespace else "in the cluster"
-    text = f"{count(len(problems), 'object')} {where} {'is' if len(problems) == 1 else 'are'} not as wanted."
-    whole = pb.WhyResponse(summary=text if problems else f"No problem shows {where}.", is_problem=bool(problems))
-    for _, each in problems:
-        del each.reasons[:], each.nodes[:]
-        whole.problems.append(each)
+    text = f"{count(len(problems), 'object')} {where} {'needs' if len(problems) == 1 else 'need'} attention."
+    response = pb.WhyResponse(summary=text if problems else f"No problems found {where}.", is_problem=bool(problems))
+    for _, problem in problems:
+        del problem.reasons[:], problem.nodes[:]
+        response.problems.append(problem)
     if len(objects) > EXPLAINED_MAX:
-        whole.reasons.append(because(f"{EXPLAINED_MAX} of {len(objects)} objects were examined, the unready first."))
-    if hidden := [each for each in ([plural] if plural else PLURALS) if each in world.hidden]:
-        whole.reasons.append(because(f"You may not list {listed(hidden, len(hidden))}, so they are left out."))
-    return whole
+        response.reasons.append(because(f"Checked {EXPLAINED_MAX} of {len(objects)} objects, those not ready first."))
+    if hidden := [resource for resource in ([plural] if plural else PLURALS) if resource in world.hidden]:
+        response.reasons.append(because(f"You may not list {listed(hidden, len(hidden))}, so they were not checked."))
+    return response
 
 
 def _objects(world: World, namespace: str, plural: str) -> Iterator[Any]:
     if plural:
         yield from world.list(plural, namespace)
         return
-    for each in PLURALS:
-        objects = world.list(each, "" if each == "nodes" else namespace)
+    for resource in PLURALS:
+        objects = world.list(resource, "" if resource == "nodes" else namespace)
         yield from (obj for obj in objects if remedies.top_owner(obj, world) is obj)
     if not namespace:  # in a namespace, a GatewayClass shows up as the cause for its Gateways
         yield from world.list(gateway_api.CLASSES)
 
 
 def _rank(obj: Any, world: World) -> int:
-    """Lost nodes come first, then workloads without a ready pod, then what leads to pods, then what partly works."""
+    """Sort key: unready nodes, workloads without a ready pod, objects that refer to pods, then partial failures."""
     kind = kind_name(obj)
     if kind == "Node":
         return 3 if meta.condition_is(obj.status.conditions, "Ready") else 0

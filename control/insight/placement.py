@@ -1,4 +1,4 @@
-"""Why a pod has no node, or why it has this one: the result of the scheduler's own functions, in words. Pure."""
+"""Explains why a pod is unschedulable, or why it is on its node, by running the scheduler's own functions. Pure."""
 
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
@@ -24,24 +24,24 @@ if TYPE_CHECKING:
     from control.scheduler.devices.claimed import Claimed
 
 SCORE_WORDS = {
-    "least-allocated": "free processor and memory",
-    "balanced": "equal use of processor and memory",
+    "least-allocated": "free CPU and memory",
+    "balanced": "balanced use of CPU and memory",
     "spread": "few pods of the same workload",
-    "preferred-affinity": "the node affinity that the pod prefers",
-    "preferred-neighbours": "the neighbours that the pod prefers",
-    "preferred-taints": "few taints that ask pods to stay away",
+    "preferred-affinity": "the pod's preferred node affinity",
+    "preferred-neighbours": "the pod's preferred pod affinity and spread",
+    "preferred-taints": "few PreferNoSchedule taints",
 }
 OWN_TAINTS = "node.kubernetes.io/"
-"""The beginning of the taints that follow from a node's conditions. Whoever removes one sees it come back."""
+"""The prefix of the taints that are derived from node conditions. If a user removes one, it is added again."""
 
 
 class Placement:
-    """The decision that the scheduler takes for a pod in a world, and what it knew."""
+    """The scheduler's decision for a pod in a given cluster state, and the inputs of that decision."""
 
     def __init__(self, pod: core.Pod, world: World) -> None:
         self.world = world
         self.pod = pod
-        if pod.spec.nodeName:  # as it was before it had a node
+        if pod.spec.nodeName:  # evaluate the pod as it was before it was scheduled
             self.pod = meta.copy_of(pod)
             self.pod.spec.ClearField("nodeName")
         self.infos = {info.name: info for info in self._nodes()}
@@ -66,7 +66,9 @@ class Placement:
         def claim_of(name: str) -> core.PersistentVolumeClaim | None:
             return self.world.get("persistentvolumeclaims", f"{self.pod.metadata.namespace}/{name}")
 
-        near = surroundings(self.pod, list(self.infos.values()), lambda key: self.world.get("pods", key), labels_of)
+        neighbours = surroundings(
+            self.pod, list(self.infos.values()), lambda key: self.world.get("pods", key), labels_of
+        )
         storage, names = NO_STORAGE, claims.used_by(self.pod)
         if names:
             volumes = {volume.metadata.name: volume for volume in self.world.list("persistentvolumes")}
@@ -79,10 +81,10 @@ class Placement:
                 lambda name: self.world.get("csidrivers", name),
                 lambda: self.world.list("csistoragecapacities"),
             )
-        claimed = self._claimed() if self.pod.spec.resourceClaims else None
-        return replace(record_of(self.pod), storage=storage, neighbours=near, claimed=claimed)
+        claimed = self._device_claims() if self.pod.spec.resourceClaims else None
+        return replace(record_of(self.pod), storage=storage, neighbours=neighbours, claimed=claimed)
 
-    def _claimed(self) -> "Claimed":
+    def _device_claims(self) -> "Claimed":
         from control.scheduler.devices.claimed import claimed_of, taken_by
         from control.scheduler.devices.inventory import inventory_of
 
@@ -115,59 +117,63 @@ class Placement:
             for verdict in self.decision.verdicts
         ]
 
-    # -- in words ------------------------------------------------------------------------------------------------
+    # -- as text -------------------------------------------------------------------------------------------------
 
     def refusals(self) -> list[pb.Reason]:
-        """Why each node was refused; nodes with the same reason together."""
-        same: dict[str, list[str]] = defaultdict(list)
+        """Why each node was rejected. Nodes with the same reason are grouped."""
+        nodes_by_reason: dict[str, list[str]] = defaultdict(list)
         for verdict in self.decision.verdicts:
             if not verdict.fits:
-                same[self._words(verdict.refused_by, verdict.reasons, self.infos[verdict.node])].append(verdict.node)
+                nodes_by_reason[self._words(verdict.refused_by, verdict.reasons, self.infos[verdict.node])].append(
+                    verdict.node
+                )
         return [
             because(f"{'Node' if len(names) == 1 else 'Each of the nodes'} {listed(names)} {text}")
-            for text, names in sorted(same.items(), key=lambda item: -len(item[1]))
+            for text, names in sorted(nodes_by_reason.items(), key=lambda item: -len(item[1]))
         ]
 
     def _words(self, filter_: str, reasons: tuple[str, ...], info: NodeInfo) -> str:
         """The reasons of a filter, with the numbers behind them."""
         if filter_ == "fit":
-            return "; ".join(self._missing(reason, info) for reason in reasons)
+            return "; ".join(self._describe_shortage(reason, info) for reason in reasons)
         if filter_ == "unschedulable":
-            return "is closed for new pods (cordoned)."
+            return "is unschedulable (cordoned)."
         if filter_ == "taints":
             taint = _taint(reasons[0])
             if taint.startswith(OWN_TAINTS):
-                return f"takes no new pods while its state is {taint.removeprefix(OWN_TAINTS)}."
+                return f"accepts no new pods while its state is {taint.removeprefix(OWN_TAINTS)}."
             return f"has the taint {taint}, which the pod does not tolerate."
-        if filter_ == "affinity" and (wanted := dict(self.pod.spec.nodeSelector)):
-            lacks = [f"{key}={value}" for key, value in wanted.items() if info.labels.get(key) != value]
+        if filter_ == "affinity" and (selector := dict(self.pod.spec.nodeSelector)):
+            lacks = [f"{key}={value}" for key, value in selector.items() if info.labels.get(key) != value]
             if lacks:
-                return f"lacks the label {listed(lacks)}, which the pod's nodeSelector asks for."
+                return f"lacks the label {listed(lacks)}, which the pod's nodeSelector requires."
         if not reasons[0].startswith("node(s) "):
-            return sentence(f"is refused: {reasons[0]}")
+            return sentence(f"was rejected: {reasons[0]}")
         return sentence(reasons[0].removeprefix("node(s) ").replace("were ", "is ").replace("didn't", "does not"))
 
-    def _missing(self, reason: str, info: NodeInfo) -> str:
+    def _describe_shortage(self, reason: str, info: NodeInfo) -> str:
         name = reason.removeprefix("Insufficient ")
         if name == reason:
-            return f"already has {count(len(info.pods), 'pod')}, as many as it takes."
-        has, used = info.allocatable.get(name, 0), info.requested.get(name, 0)
-        wanted, free = amount(name, self.record.requests[name]), amount(name, max(has - used, 0))
-        return f"has not enough {name}: the pod asks for {wanted}, and {free} of {amount(name, has)} is free."
+            return f"already has {count(len(info.pods), 'pod')}, which is its limit."
+        allocatable, used = info.allocatable.get(name, 0), info.requested.get(name, 0)
+        requested, free = amount(name, self.record.requests[name]), amount(name, max(allocatable - used, 0))
+        return (
+            f"has insufficient {name}: the pod requests {requested}, and {free} of {amount(name, allocatable)} is free."
+        )
 
     def obstacle(self) -> tuple[str, list[Step], Any | None]:
-        """The obstacle that keeps the pod from the node that fits best: a sentence, the steps, and the object that is
+        """What keeps the pod off the closest matching node: a sentence, the next steps, and the object that is
         the cause."""
-        order = [each.__name__ for each in FILTERS]
+        order = [check.__name__ for check in FILTERS]
 
         def nearness(verdict: Any) -> tuple[bool, int]:
-            is_wanted = not affinity(self.pod, self.record, self.infos[verdict.node])
-            return is_wanted, order.index(verdict.refused_by)
+            matches_affinity = not affinity(self.pod, self.record, self.infos[verdict.node])
+            return matches_affinity, order.index(verdict.refused_by)
 
         verdict = max(self.decision.verdicts, key=nearness)
         info = self.infos[verdict.node]
         filter_, reasons = verdict.refused_by, verdict.reasons
-        if mismatch := affinity(self.pod, self.record, info):  # no node is one that the pod wants
+        if mismatch := affinity(self.pod, self.record, info):  # no node matches the pod's selector and affinity
             filter_, reasons = "affinity", tuple(mismatch)
         if filter_ == "ready" or (filter_ == "taints" and _taint(reasons[0]).startswith(OWN_TAINTS)):
             return "", [], self.world.get("nodes", info.name)
@@ -192,67 +198,70 @@ class Placement:
         pod, world = self.pod, self.world
         lacks = [f"{key}={value}" for key, value in pod.spec.nodeSelector.items() if info.labels.get(key) != value]
         if filter_ == "unschedulable":
-            yield f"ctl uncordon {info.name}", "open the node for new pods"
+            yield f"ctl uncordon {info.name}", "make the node schedulable"
         elif filter_ == "taints":
             key = _taint(reasons[0]).partition("=")[0]
-            kept = to_json(pod)["spec"].get("tolerations", [])  # a patch replaces this list
-            wanted = [*(each for each in kept if "tolerationSeconds" not in each), {"key": key, "operator": "Exists"}]
-            yield remedies.patch(pod, world, {"tolerations": wanted}, "let it run there")
-            yield f"ctl taint node {info.name} {key}-", "or open the node for all pods"
+            existing = to_json(pod)["spec"].get("tolerations", [])  # a patch replaces this list
+            tolerations = [
+                *(toleration for toleration in existing if "tolerationSeconds" not in toleration),
+                {"key": key, "operator": "Exists"},
+            ]
+            yield remedies.patch(pod, world, {"tolerations": tolerations}, "tolerate the taint")
+            yield f"ctl taint node {info.name} {key}-", "or remove the taint for all pods"
         elif filter_ == "affinity":
-            if lacks and not any(each.partition("=")[0] in info.labels for each in lacks):
-                yield f"ctl label node {info.name} {' '.join(lacks)}", "give the node the label, if it is true of it"
-            yield "ctl get nodes --show-labels", "compare the labels with what the pod asks for"
+            if lacks and not any(label.partition("=")[0] in info.labels for label in lacks):
+                yield f"ctl label node {info.name} {' '.join(lacks)}", "add the label, if it applies to the node"
+            yield "ctl get nodes --show-labels", "compare the labels with the pod's requirements"
         elif filter_ == "fit":
-            yield from self._smaller(reasons, info)
-            yield f"ctl describe node/{info.name}", "see what its pods have reserved; only requests count"
+            yield from self._reduce_requests(reasons, info)
+            yield f"ctl describe node/{info.name}", "show what its pods have reserved; only requests count"
         elif filter_ in ("ports", "neighbours"):
             top = remedies.top_owner(pod, world)
             pods = world.list("pods", pod.metadata.namespace)
-            placed = sum(bool(each.spec.nodeName) and remedies.top_owner(each, world) is top for each in pods)
+            placed = sum(bool(other.spec.nodeName) and remedies.top_owner(other, world) is top for other in pods)
             if placed and hasattr(top.spec, "replicas") and placed < top.spec.replicas:
-                yield f"ctl scale {named(top)}{within(top)} --replicas={placed}", "ask for as many pods as fit"
-        yield remedies.manifest(pod, world, "see what it asks for")
+                yield f"ctl scale {named(top)}{within(top)} --replicas={placed}", "scale down to the pods that fit"
+        yield remedies.manifest(pod, world, "show its requirements")
 
-    def _smaller(self, reasons: tuple[str, ...], info: NodeInfo) -> Iterator[Step]:
+    def _reduce_requests(self, reasons: tuple[str, ...], info: NodeInfo) -> Iterator[Step]:
         """The step that lowers the largest container's requests to a quarter of what is free."""
         free = {name: info.allocatable.get(name, 0) - info.requested.get(name, 0) for name in ("cpu", "memory")}
-        less = {
+        reduced = {
             name: (free[name] // 4 >> bits) << bits
             for name, bits in (("cpu", 0), ("memory", 20))
             if f"Insufficient {name}" in reasons
         }
-        if less.keys() & self.pod.spec.resources.requests.keys():
+        if reduced.keys() & self.pod.spec.resources.requests.keys():
             yield remedies.manifest(self.pod, self.world, "lower the pod's resources.requests, if it needs less")
-        elif less and min(less.values()) > 0:
-            first = next(iter(less))
+        elif reduced and min(reduced.values()) > 0:
+            first = next(iter(reduced))
             largest = max(self.pod.spec.containers, key=lambda c: resources.amounts(c.resources.requests).get(first, 0))
-            requests = ",".join(f"{name}={resources.text_of(name, value)}" for name, value in less.items())
+            requests = ",".join(f"{name}={resources.text_of(name, value)}" for name, value in reduced.items())
             arguments = f"-c {largest.name} --requests={requests}"
-            yield remedies.change(self.pod, self.world, "set resources", arguments, "ask for less, if it needs less")
+            yield remedies.change(self.pod, self.world, "set resources", arguments, "request less, if it needs less")
 
     def preemption(self) -> str:
-        """Which pods could go for this one; "" if that does not help."""
+        """Describe which pods this pod could preempt; "" if preemption does not help."""
         if self.pod.spec.preemptionPolicy == "Never" or not self.pod.spec.priority:
             return ""
         plan = plan_preemption(self.pod, self.record, self.infos.values())
         if plan is None:
             return ""
         victims = listed([victim.key for victim in plan.victims])
-        return f"Its priority is higher than that of {victims} on node {plan.node}: they have to make room for it."
+        return f"Its priority is higher than that of {victims} on node {plan.node}, which it can preempt."
 
     def choice(self, node: str) -> list[pb.Reason]:
-        """Why the pod got ``node``: the points of each node that fits."""
+        """Why the pod was scheduled to ``node``: the score of each feasible node."""
         fitting = sorted((v for v in self.decision.verdicts if v.fits), key=lambda v: (v.node != node, -v.total))
-        refused = len(self.decision.verdicts) - len(fitting)
+        rejected = len(self.decision.verdicts) - len(fitting)
         if not fitting or fitting[0].node != node:
-            return [because(f"The state of that time does not show why: {self.decision.message}")]
+            return [because(f"The cluster state at that time does not explain it: {self.decision.message}")]
         if len(fitting) == 1:
-            only = "It is the only node." if not refused else "No other node was possible."
+            only = "It is the only node." if not rejected else "No other node was feasible."
             return [because(only, self.refusals())]
         if len({verdict.total for verdict in fitting}) == 1:
-            text = f"All {count(len(fitting), 'node')} that fit were equally good, and it had the fewest pods."
-            return [because(text), *([because("Other nodes did not fit.", self.refusals())] if refused else [])]
+            text = f"All {count(len(fitting), 'node')} that fit had the same score, and it had the fewest pods."
+            return [because(text), *([because("Other nodes did not fit.", self.refusals())] if rejected else [])]
         best, reasons = fitting[0], []
         for verdict in fitting[:5]:
             points = [
@@ -263,12 +272,12 @@ class Placement:
             reasons.append(because(f"Node {verdict.node} has {verdict.total} points.", points))
         if best.total == max(verdict.total for verdict in fitting):
             equal = sum(verdict.total == best.total for verdict in fitting) > 1
-            text = f"It has the most points of {count(len(fitting), 'node')} that fit" + (
-                ", and of those with as many the fewest pods." if equal else "."
+            text = f"It has the highest score of {count(len(fitting), 'node')} that fit" + (
+                ", and the fewest pods among those with that score." if equal else "."
             )
         else:
-            text = "Other nodes have more points now: several pods got their nodes at the same time."
-        return [because(text, reasons), *([because("Other nodes did not fit.", self.refusals())] if refused else [])]
+            text = "Other nodes now have a higher score: several pods were scheduled at the same time."
+        return [because(text, reasons), *([because("Other nodes did not fit.", self.refusals())] if rejected else [])]
 
 
 def _taint(reason: str) -> str:

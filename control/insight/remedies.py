@@ -1,4 +1,4 @@
-"""The commands that explanations suggest for a pod. A change goes to the workload that makes the pod. Pure."""
+"""Builds the commands that explanations suggest for a pod. Changes target the workload that owns the pod. Pure."""
 
 import json
 from shlex import quote
@@ -13,30 +13,30 @@ OWNERS = {
     kind: f"{kind.lower()}s"
     for kind in ("ReplicaSet", "Deployment", "ReplicationController", "StatefulSet", "DaemonSet", "Job", "CronJob")
 }
-"""The kinds with a template of pods, and their plurals."""
+"""The kinds that have a pod template, and their plurals."""
 KEEPS_PODS = ("ReplicaSet", "ReplicationController", "StatefulSet")
 """These kinds do not replace a broken pod when their template changes."""
 
 
 def top_owner(obj: Any, world: World) -> Any:
-    """The topmost workload above an object that the caller may see; the object itself if there is none."""
+    """The top-level workload that owns an object and is visible to the caller; the object itself if there is none."""
     for _ in range(2):  # a Deployment's ReplicaSet, or a CronJob's Job, is between it and its pods
         owner = meta.controller_of(obj)
         plural = OWNERS.get(owner.kind) if owner is not None else None
-        above = world.get(plural, f"{obj.metadata.namespace}/{owner.name}") if owner and plural else None
-        if above is None:
+        parent = world.get(plural, f"{obj.metadata.namespace}/{owner.name}") if owner and plural else None
+        if parent is None:
             break
-        obj = above
+        obj = parent
     return obj
 
 
 def change(obj: Any, world: World, verb: str, arguments: str, purpose: str) -> Step:
-    """The step ``ctl VERB WORKLOAD ARGUMENTS`` for a pod or a workload, with what else its kind needs."""
+    """The step ``ctl VERB WORKLOAD ARGUMENTS`` for a pod or a workload, with any extra commands that its kind needs."""
     top, flag = top_owner(obj, world), within(obj)
     kind, command = kind_name(top), f"ctl {verb} {named(top)}{flag} {arguments}"
     if (owner := meta.controller_of(top)) is not None:
-        what = quote(f"{owner.kind.lower()}/{owner.name}")
-        return f"ctl edit {what}{flag}", f"{purpose}; this owner would take back a change of {named(top)}"
+        ref = quote(f"{owner.kind.lower()}/{owner.name}")
+        return f"ctl edit {ref}{flag}", f"{purpose}; this owner would revert a change to {named(top)}"
     if kind == "Job":
         return manifest(obj, world, f"a job is immutable: {purpose} in your file, then 'ctl replace --force -f FILE'")
     if kind == "Pod" and verb != "set image":
@@ -67,13 +67,13 @@ def as_patch(data: Any) -> str:
 
 
 def without_finalizers(obj: Any) -> Step:
-    """The step that lets the deletion of an object end."""
+    """The step that removes the finalizers of an object, so that its deletion completes."""
     command = f"ctl patch {named(obj)}{within(obj)} --type=merge {as_patch({'metadata': {'finalizers': None}})}"
-    return command, "only if the finalizer's program is gone for good: this skips its cleaning up"
+    return command, "only if the finalizer's controller is permanently gone: this skips its cleanup"
 
 
 def manifest(obj: Any, world: World, purpose: str) -> Step:
-    """The step that shows the manifest which a user has written for an object."""
+    """The step that shows the user-written manifest from which an object derives."""
     return f"ctl get {named(top_owner(obj, world))}{within(obj)} -o yaml", purpose
 
 
@@ -84,13 +84,15 @@ def describe(pod: core.Pod, purpose: str) -> Step:
 
 def logs(pod: core.Pod, container: str, purpose: str, previous: bool = False) -> Step:
     """The step that prints a container's log."""
-    which = f" -c {container}" if container and (len(pod.spec.containers) > 1 or is_init(pod, container)) else ""
-    return f"ctl logs {pod.metadata.name}{which}{' --previous' if previous else ''}{within(pod)}", purpose
+    container_flag = (
+        f" -c {container}" if container and (len(pod.spec.containers) > 1 or is_init(pod, container)) else ""
+    )
+    return f"ctl logs {pod.metadata.name}{container_flag}{' --previous' if previous else ''}{within(pod)}", purpose
 
 
 def is_init(pod: core.Pod, name: str) -> bool:
     """Whether the container of this name is an init container."""
-    return any(each.name == name for each in pod.spec.initContainers)
+    return any(container.name == name for container in pod.spec.initContainers)
 
 
 def container_named(pod: core.Pod, name: str) -> core.Container:

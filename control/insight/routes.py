@@ -32,7 +32,7 @@ from control.insight.world import World
 from protos.knarr import insight_pb2 as pb
 
 ROUTES_MAX = 10
-"""How many routes of a Gateway are examined."""
+"""The maximum number of routes of a Gateway to check."""
 
 Check = Issue | pb.Reason
 """The result of a check: a problem, or a fact."""

@@ -1,7 +1,7 @@
-"""``ctl trace``: one time line of what all services did for a pod. Pure.
+"""``ctl trace``: a timeline of what all services did for a pod. Pure.
 
-Each write of the API has its time, and how long the request and its commit took. What lies between two writes is the
-work of the component that the first one woke.
+Each API write records its time, and the durations of the request and of its commit. The time between two writes is
+attributed to the component that reacted to the first one.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -22,11 +22,11 @@ def timeline(
     served: Iterable[pb.Version],
     others: Iterable[pb.Span] = (),
 ) -> list[pb.Span]:
-    """The spans in order of time.
+    """The spans in chronological order.
 
     Args:
-        causes: the writes of the pod's owners that led to it, the first one first.
-        versions: the writes of the pod, the oldest first.
+        causes: the writes to the pod's owners that led to its creation, oldest first.
+        versions: the writes to the pod, oldest first.
         calls: the kubelet's calls to the runtime.
         served: for each service the write after which it sends requests to the pod.
         others: spans of other components.
@@ -34,11 +34,11 @@ def timeline(
     spans = [span for version in (*causes, *versions) for span in _written(version)]
     known = sorted(calls, key=attrgetter("begin"))
     spans += known
-    spans += _between(versions, known)
+    spans += _component_spans(versions, known)
     spans += others
     for version in served:
-        what = f"service {version.object.name} sends requests to it"
-        spans.append(pb.Span(service="controllers", name=what, begin=version.time))
+        name = f"service {version.object.name} sends requests to it"
+        spans.append(pb.Span(service="controllers", name=name, begin=version.time))
     spans = sorted((span for span in spans if span.begin), key=lambda span: seconds(span.begin))
     for span in spans:
         span.offset_seconds = seconds(span.begin) - seconds(spans[0].begin)
@@ -51,19 +51,19 @@ def _written(version: pb.Version) -> Iterator[pb.Span]:
         return
     end, named = seconds(version.time), f"{version.object.kind.lower()} {version.object.name}"
     author = version.user.removeprefix("system:").partition(":")[0]
-    by = COMPONENTS.get(author, author)
-    what = version.changes[0] if version.verb.startswith("update") and version.changes else f"{version.verb} {named}"
-    more = f" (+{len(version.changes) - 1})" if len(version.changes) > 1 and what == version.changes[0] else ""
+    component = COMPONENTS.get(author, author)
+    name = version.changes[0] if version.verb.startswith("update") and version.changes else f"{version.verb} {named}"
+    suffix = f" (+{len(version.changes) - 1})" if len(version.changes) > 1 and name == version.changes[0] else ""
     begin = text(end - version.request_seconds)
     yield pb.Span(
-        service="apiserver", name=what + more, begin=begin, seconds=version.request_seconds, detail=f"by {by}"
+        service="apiserver", name=name + suffix, begin=begin, seconds=version.request_seconds, detail=f"by {component}"
     )
     if version.commit_seconds:
         begin = text(end - version.commit_seconds)
         yield pb.Span(service="store", name="commit", begin=begin, seconds=version.commit_seconds)
 
 
-def _between(versions: Sequence[pb.Version], calls: Sequence[pb.Span]) -> Iterator[pb.Span]:
+def _component_spans(versions: Sequence[pb.Version], calls: Sequence[pb.Span]) -> Iterator[pb.Span]:
     """The components' spans between the writes of the pod."""
     created = next((v for v in versions if v.verb == "create"), None)
     bound = next((v for v in versions if any(text.startswith("spec.nodeName: ") for text in v.changes)), None)
@@ -72,7 +72,7 @@ def _between(versions: Sequence[pb.Version], calls: Sequence[pb.Span]) -> Iterat
         node = next(text.partition(": ")[2] for text in bound.changes if text.startswith("spec.nodeName: "))
         yield _span("scheduler", f"chooses node {node}", created.time, seconds(bound.time) - bound.request_seconds)
     if bound is not None and calls:
-        yield _span("kubelet", "hears of the pod, and prepares its volumes", bound.time, seconds(calls[0].begin))
+        yield _span("kubelet", "receives the pod and prepares its volumes", bound.time, seconds(calls[0].begin))
     starts = [call for call in calls if call.name == "StartContainer"]
     if ready is not None and starts:
         last = starts[-1] if seconds(starts[-1].begin) < seconds(ready.time) else starts[0]
@@ -90,5 +90,5 @@ def seconds(time: str) -> float:
 
 
 def text(time_s: float) -> str:
-    """The reverse."""
+    """Format seconds since 1970 as an RFC 3339 time."""
     return format_micros(int(time_s), int(time_s % 1 * 1e9))

@@ -18,7 +18,7 @@ from protos.knarr import insight_pb2 as pb
 
 COUNTED = ("Deployment", "ReplicaSet", "ReplicationController", "StatefulSet", "DaemonSet")
 DEPTH = 12
-"""How deep the tree goes. Owners may form a circle."""
+"""The maximum depth of the tree. Owner references may form a cycle."""
 REFERENCED = {
     "Service": "services",
     "Secret": "secrets",
@@ -31,28 +31,28 @@ Owned = dict[str, list[Any]]
 
 
 def tree(obj: Any, world: World, kinds: Iterable[str]) -> pb.Branch:
-    """The tree below an object, with its owners above. ``kinds``: the plurals in which owned objects are looked for."""
+    """The tree below an object, with its owners above. ``kinds`` are the plurals to search for owned objects."""
     kind = native(obj)
     if kind == "Ingress":
         return _branch(obj, "", world, _routes(obj, world))
     if kind == "Service":
-        return _branch(obj, "", world, [*_reached(obj, world), *_served_gateway(obj, world)])
+        return _branch(obj, "", world, [*_endpoint_branches(obj, world), *_served_gateway(obj, world)])
     if gateway_kind(obj) == "GatewayClass":
         return _branch(obj, "", world, (_gateway(item, "has", world) for item in gateways.gateways_of(obj, world)))
     if gateway_kind(obj) == "Gateway":
         return _gateway(obj, "", world)
     if gateway_kind(obj):
         return _branch(obj, "", world, [*_parents(obj, world), *_backends(obj, world)])
-    owned, everything = defaultdict[str, list[Any]](list), dict[str, Any]()
+    owned, by_uid = defaultdict[str, list[Any]](list), dict[str, Any]()
     for plural in kinds:
-        for each in world.list(plural, obj.metadata.namespace):
-            everything[each.metadata.uid] = each
-            for owner in each.metadata.ownerReferences:
-                owned[owner.uid].append(each)
-    branch = _branch(obj, "", world, _owned(obj, owned, world, DEPTH))
+        for item in world.list(plural, obj.metadata.namespace):
+            by_uid[item.metadata.uid] = item
+            for owner in item.metadata.ownerReferences:
+                owned[owner.uid].append(item)
+    branch = _branch(obj, "", world, _owned_branches(obj, owned, world, DEPTH))
     above = obj
-    for _ in range(DEPTH):  # begin with the topmost owner, and follow only the line that leads to the object
-        owner = next((everything[o.uid] for o in above.metadata.ownerReferences if o.uid in everything), None)
+    for _ in range(DEPTH):  # start at the top-level owner, and include only the path to the object
+        owner = next((by_uid[o.uid] for o in above.metadata.ownerReferences if o.uid in by_uid), None)
         if owner is None:
             break
         branch.relation = "owns"
@@ -60,10 +60,10 @@ def tree(obj: Any, world: World, kinds: Iterable[str]) -> pb.Branch:
     return branch
 
 
-def _owned(obj: Any, owned: Owned, world: World, depth: int) -> Iterator[pb.Branch]:
+def _owned_branches(obj: Any, owned: Owned, world: World, depth: int) -> Iterator[pb.Branch]:
     if depth:
-        for each in owned.get(obj.metadata.uid, ()):
-            yield _branch(each, "owns", world, _owned(each, owned, world, depth - 1))
+        for dependent in owned.get(obj.metadata.uid, ()):
+            yield _branch(dependent, "owns", world, _owned_branches(dependent, owned, world, depth - 1))
 
 
 def _routes(ingress: Any, world: World) -> Iterator[pb.Branch]:
@@ -72,7 +72,7 @@ def _routes(ingress: Any, world: World) -> Iterator[pb.Branch]:
             ref = pb.ObjectRef(api_version="v1", kind="Service", namespace=ingress.metadata.namespace, name=name)
             yield pb.Branch(object=ref, relation=f"routes {route} to", state="does not exist", is_problem=True)
         else:
-            yield _branch(service, f"routes {route} to", world, _reached(service, world))
+            yield _branch(service, f"routes {route} to", world, _endpoint_branches(service, world))
 
 
 def _served_gateway(service: Any, world: World) -> Iterator[pb.Branch]:
@@ -85,10 +85,10 @@ def _gateway(gateway: Any, relation: str, world: World) -> pb.Branch:
     children = []
     if relation != "has":
         target = Reference(names.GROUP, "GatewayClass", "", gatewayapi.spec_of(gateway).get("gatewayClassName", ""))
-        children.append(_referenced(gateway, target, names.CLASSES, "belongs to", world))
+        children.append(_reference_branch(gateway, target, names.CLASSES, "belongs to", world))
     for listener in gatewayapi.listeners_of(gateway):
         for target in listener.certificates:
-            branch = _referenced(gateway, target, "secrets", f"secures listener {listener.name} with", world)
+            branch = _reference_branch(gateway, target, "secrets", f"secures listener {listener.name} with", world)
             if target.key in (failure := listener.status.failure("ResolvedRefs")) and not branch.is_problem:
                 branch.state, branch.is_problem = failure, True
             children.append(branch)
@@ -112,17 +112,17 @@ def _parents(route: Any, world: World) -> Iterator[pb.Branch]:
     for parent in gatewayapi.parents_of(route):
         relation = "is attached to" if parent.status.is_true("Accepted") else "refers to"
         relation += f" listener {parent.section} of" if parent.section else ""
-        yield _referenced(route, parent.target, names.GATEWAYS, relation, world)
+        yield _reference_branch(route, parent.target, names.GATEWAYS, relation, world)
 
 
 def _backends(route: Any, world: World) -> Iterator[pb.Branch]:
     for rule in gatewayapi.rules_of(route):
         for backend in rule.backends:
             relation = f"routes {gatewayapi.describe_requests(route, rule, backend)} to"
-            yield _referenced(route, backend.target, "services", relation, world)
+            yield _reference_branch(route, backend.target, "services", relation, world)
 
 
-def _referenced(source: Any, target: Reference, plural: str, relation: str, world: World) -> pb.Branch:
+def _reference_branch(source: Any, target: Reference, plural: str, relation: str, world: World) -> pb.Branch:
     """The branch of a reference. It is looked up in ``plural``, unless it names another kind."""
     version = f"{target.group}/v1".removeprefix("/")
     ref = pb.ObjectRef(api_version=version, kind=target.kind, namespace=target.namespace, name=target.name)
@@ -131,7 +131,7 @@ def _referenced(source: Any, target: Reference, plural: str, relation: str, worl
         if (obj := world.peek(plural, target.key.removeprefix("/"))) is None:
             branch.state, branch.is_problem = "does not exist", True
         else:
-            branch = _branch(obj, relation, world, _reached(obj, world) if plural == "services" else ())
+            branch = _branch(obj, relation, world, _endpoint_branches(obj, world) if plural == "services" else ())
     return _with_namespace(branch, source.metadata.namespace)
 
 
@@ -166,12 +166,12 @@ def _gateway_api_state(obj: Any, world: World) -> tuple[str, bool]:
     return (state, False) if issue is None else (issue.text, True)
 
 
-def _reached(service: Any, world: World) -> Iterator[pb.Branch]:
+def _endpoint_branches(service: Any, world: World) -> Iterator[pb.Branch]:
     for pod in selected(service, world):
-        why = obstacle(service, pod)
-        branch = _branch(pod, "sends nothing to" if why else "sends requests to", world, ())
-        if why:
-            branch.state = branch.state if why == "it is not ready" else f"{branch.state}; {why}"
+        reason = obstacle(service, pod)
+        branch = _branch(pod, "sends no requests to" if reason else "sends requests to", world, ())
+        if reason:
+            branch.state = branch.state if reason == "it is not ready" else f"{branch.state}; {reason}"
             branch.is_problem = True
         yield branch
 
@@ -184,7 +184,7 @@ def _branch(obj: Any, relation: str, world: World, children: Iterable[pb.Branch]
 
 
 def state_of(obj: Any, world: World) -> tuple[str, bool]:
-    """The state of an object in few words, and whether it is a problem."""
+    """A short description of the state of an object, and whether that state is a problem."""
     kind = native(obj)
     if kind == "Pod":
         word = status_of(obj)
@@ -195,10 +195,12 @@ def state_of(obj: Any, world: World) -> tuple[str, bool]:
     if gateway_kind(obj):
         return _gateway_api_state(obj, world)
     if kind in COUNTED:
-        good, all_ = ready(pods_of(obj, world)), wanted(obj)
-        return f"{good}/{all_} ready" if all_ or good else "no pods", good < all_
+        ready_count, desired = ready(pods_of(obj, world)), wanted(obj)
+        return f"{ready_count}/{desired} ready" if desired or ready_count else "no pods", ready_count < desired
     if kind == "Service":
-        address = next((each.ip or each.hostname for each in obj.status.loadBalancer.ingress), obj.spec.clusterIP)
+        address = next(
+            (ingress.ip or ingress.hostname for ingress in obj.status.loadBalancer.ingress), obj.spec.clusterIP
+        )
         ports = ",".join(str(port.port) for port in obj.spec.ports)
         return f"{address}:{ports}" if ports else address, False
     if kind == "Job":

@@ -1,4 +1,4 @@
-"""``ctl why``: chooses the explanation for an object. Pure."""
+"""``ctl why``: selects the explanation for an object and follows the chain of causes. Pure."""
 
 from collections.abc import Callable, Iterable
 from typing import Any
@@ -37,38 +37,38 @@ def why(obj: Any, world: World, then: World | None = None, namespaced: Iterable[
     Args:
         obj: the object.
         world: the objects that the caller may read.
-        then: for a pod with a node: the world in which the scheduler chose it, if that is still known.
-        namespaced: the plurals of the kinds that live in namespaces.
+        then: for a scheduled pod, the cluster state at the time of scheduling, if it is still available.
+        namespaced: the plurals of the namespaced kinds.
     """
-    whole = followed(obj, world, then, namespaced)
+    response = followed(obj, world, then, namespaced)
     if native(obj) == "Service":
-        whole.reasons.extend(serving.calls(obj, world))
+        response.reasons.extend(serving.calls(obj, world))
     elif gateway_kind(obj) == "Gateway":
-        routes.add_routes(whole, obj, world)
-    return whole
+        routes.add_routes(response, obj, world)
+    return response
 
 
 def followed(obj: Any, world: World, then: World | None = None, namespaced: Iterable[str] = ()) -> pb.WhyResponse:
     """The explanation of an object, continued by those of its causes. The steps of the last cause come first."""
-    chain = [_own(obj, world, then, namespaced)]
-    while chain[-1].HasField("cause") and all(each.object != chain[-1].cause for each in chain):
-        chain.append(_own(world.resolve(chain[-1].cause), world, None, ()))
+    chain = [_explain_object(obj, world, then, namespaced)]
+    while chain[-1].HasField("cause") and all(link.object != chain[-1].cause for link in chain):
+        chain.append(_explain_object(world.resolve(chain[-1].cause), world, None, ()))
     if len(chain) == 1:
         return chain[0]
     first, *between, last = chain
     return pb.WhyResponse(
         object=first.object,
         summary=f"{first.summary} {last.summary}",
-        reasons=[*first.reasons, *(because(each.summary) for each in between), *last.reasons],
-        next={step.command: step for each in reversed(chain) for step in each.next}.values(),
+        reasons=[*first.reasons, *(because(link.summary) for link in between), *last.reasons],
+        next={step.command: step for link in reversed(chain) for step in link.next}.values(),
         nodes=first.nodes,
-        is_problem=last.is_problem or native(obj) != "Job",  # a job whose pod only starts is well
+        is_problem=last.is_problem or native(obj) != "Job",  # a job whose pod is merely starting is healthy
         cause=last.object,
         last_line=last.last_line,
     )
 
 
-def _own(obj: Any, world: World, then: World | None, namespaced: Iterable[str]) -> pb.WhyResponse:
+def _explain_object(obj: Any, world: World, then: World | None, namespaced: Iterable[str]) -> pb.WhyResponse:
     kind = native(obj)
     if kind == "Pod":
         return why_pod(obj, world, _placement(obj, world, then))
@@ -82,8 +82,8 @@ def _own(obj: Any, world: World, then: World | None, namespaced: Iterable[str]) 
 
 def _placement(pod: Any, world: World, then: World | None) -> Placement | None:
     """The scheduler's decision; None if it does not matter, or the caller may not see the nodes."""
-    seen = then if pod.spec.nodeName else world
-    if seen is None or meta.is_deleting(pod) or meta.pod_is_finished(pod):
+    state = then if pod.spec.nodeName else world
+    if state is None or meta.is_deleting(pod) or meta.pod_is_finished(pod):
         return None
-    placement = Placement(pod, seen)
-    return None if seen.hidden & {"nodes", "pods"} else placement
+    placement = Placement(pod, state)
+    return None if state.hidden & {"nodes", "pods"} else placement

@@ -1,4 +1,4 @@
-"""Parts of explanations: sentences, and the reasons below them. Pure."""
+"""Helpers that build explanations: responses, reasons, and formatted names and amounts. Pure."""
 
 from collections.abc import Iterable, Sequence
 from shlex import quote
@@ -10,16 +10,16 @@ from control.api.resources import text_of
 from protos.knarr import insight_pb2 as pb
 
 Step = tuple[str, str]
-"""A command to try next, and its purpose. Words in capitals are for the user to replace."""
+"""A command to try next, and its purpose. Uppercase words are placeholders for the user to replace."""
 Finding = tuple[str, list[Step]]
-"""A cause, as the end of a sentence, and the steps against it."""
+"""A cause, as the end of a sentence, and the steps that fix it."""
 
 NAME = r"[a-z0-9][-a-z0-9.]*"
 """The pattern of an object's name."""
 
 
 def kind_name(obj: Any) -> str:
-    """The kind of an object, also of a custom one: ``Pod``."""
+    """The kind of a built-in or custom object, such as ``Pod``."""
     return (type_name(obj) or ("", ""))[1]
 
 
@@ -30,13 +30,13 @@ def native(obj: Any) -> str:
 
 
 def reference(obj: Any) -> pb.ObjectRef:
-    """An object by name."""
+    """A reference to an object."""
     version, kind = type_name(obj) or ("", "")
     return pb.ObjectRef(api_version=version, kind=kind, namespace=obj.metadata.namespace, name=obj.metadata.name)
 
 
 def named(obj: Any) -> str:
-    """``pod/web-1``, as commands take it. Names of some kinds may have characters that a shell interprets."""
+    """An object as a command argument: ``pod/web-1``. Quoted, because some kinds allow shell characters in names."""
     return quote(f"{kind_name(obj).lower()}/{obj.metadata.name}")
 
 
@@ -47,9 +47,9 @@ def within(obj: Any) -> str:
 
 
 def because(text: str, reasons: Iterable[str | pb.Reason] = (), about: Any | None = None) -> pb.Reason:
-    """A sentence with its reasons. ``about`` is the object that it is about."""
-    below = [each if isinstance(each, pb.Reason) else pb.Reason(text=each) for each in reasons]
-    return pb.Reason(text=text, because=below, object=reference(about) if about is not None else None)
+    """Build a reason with nested reasons. ``about`` is the object that it refers to."""
+    nested = [reason if isinstance(reason, pb.Reason) else pb.Reason(text=reason) for reason in reasons]
+    return pb.Reason(text=text, because=nested, object=reference(about) if about is not None else None)
 
 
 def answer(
@@ -60,11 +60,11 @@ def answer(
     is_problem: bool = True,
     cause: Any | None = None,
 ) -> pb.WhyResponse:
-    """An explanation. ``cause`` is the object whose own explanation continues this one."""
+    """Build an explanation. ``cause`` is the object whose own explanation continues this one."""
     return pb.WhyResponse(
         object=reference(obj),
         summary=summary,
-        reasons=[each if isinstance(each, pb.Reason) else pb.Reason(text=each) for each in reasons],
+        reasons=[reason if isinstance(reason, pb.Reason) else pb.Reason(text=reason) for reason in reasons],
         next=[pb.Step(command=command, purpose=purpose) for command, purpose in dict(steps).items()],
         is_problem=is_problem,
         cause=reference(cause) if cause is not None else None,
@@ -89,13 +89,13 @@ def ago(instant: Any, now: float) -> str:
 
 
 def sentence(text: str) -> str:
-    """A message of somebody else as a sentence of ours."""
+    """Normalize the whitespace of another component's message, and end it with a period."""
     text = " ".join(text.split())
     return text if text.endswith((".", "!", "?")) else f"{text}."
 
 
 def amount(name: str, value: int) -> str:
-    """An amount of a resource, rounded so that people can compare it: ``23.5Gi``."""
+    """Format an amount of a resource, rounded for readability: ``23.5Gi``."""
     if name != "cpu" and value >= 1 << 20:
         unit, size = ("Gi", 1 << 30) if value >= 1 << 30 else ("Mi", 1 << 20)
         return f"{value / size:.1f}".removesuffix(".0") + unit

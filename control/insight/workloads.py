@@ -1,6 +1,6 @@
-"""Why a workload does not have the pods that it should have. Pure.
+"""Explains why a workload does not have its desired pods. Pure.
 
-The controllers write the result of their decisions into conditions. What is behind these are the pods.
+The controllers record their decisions in conditions. The underlying causes are found in the pods.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -20,7 +20,7 @@ from protos.knarr import insight_pb2 as pb
 
 
 def pods_of(owner: Any, world: World) -> list[Any]:
-    """The pods of a workload, also those of its ReplicaSets or Jobs."""
+    """The pods of a workload, including those of its ReplicaSets or Jobs."""
     between = {"Deployment": "replicasets", "CronJob": "jobs"}.get(kind_name(owner))
     if between is None:
         return list(world.of(owner, "pods"))
@@ -28,7 +28,7 @@ def pods_of(owner: Any, world: World) -> list[Any]:
 
 
 def wanted(owner: Any) -> int:
-    """How many pods a workload should have."""
+    """The desired number of pods of a workload."""
     if kind_name(owner) == "DaemonSet":
         return int(owner.status.desiredNumberScheduled)
     if kind_name(owner) == "Job":
@@ -44,38 +44,38 @@ def ready(pods: Iterable[Any]) -> int:
 def why_workload(owner: Any, world: World) -> pb.WhyResponse:
     """Explain a Deployment, ReplicaSet, ReplicationController, StatefulSet or DaemonSet."""
     kind, pods = kind_name(owner), pods_of(owner, world)
-    name, number, good = f"{kind} {owner.metadata.name}", wanted(owner), ready(pods)
+    name, desired, ready_count = f"{kind} {owner.metadata.name}", wanted(owner), ready(pods)
     if "pods" in world.hidden or (kind == "Deployment" and "replicasets" in world.hidden):
-        good = owner.status.numberReady if kind == "DaemonSet" else owner.status.readyReplicas
-        text = f"{name} has {good} of {count(number, 'pod')} ready. You may not list them."
-        return answer(owner, text, is_problem=good < number)
-    text = f"{name} has {good} of {count(number, 'pod')} ready."
+        ready_count = owner.status.numberReady if kind == "DaemonSet" else owner.status.readyReplicas
+        text = f"{name} has {ready_count} of {count(desired, 'pod')} ready. You may not list them."
+        return answer(owner, text, is_problem=ready_count < desired)
+    text = f"{name} has {ready_count} of {count(desired, 'pod')} ready."
     reasons, steps = list(_rollout(owner, world)) if kind == "Deployment" else [], list[Step]()
-    bad = [pod for pod in pods if not meta.pod_is_ready(pod) and not meta.is_deleting(pod)]
-    if good >= number:  # pods that were evicted or rejected stay after they are replaced
-        bad = [pod for pod in bad if not meta.pod_is_finished(pod)]
+    unready = [pod for pod in pods if not meta.pod_is_ready(pod) and not meta.is_deleting(pod)]
+    if ready_count >= desired:  # pods that were evicted or rejected stay after they are replaced
+        unready = [pod for pod in unready if not meta.pod_is_finished(pod)]
     if kind == "Deployment" and owner.spec.paused:
-        steps.append((f"ctl rollout resume {named(owner)}{within(owner)}", "let the rollout go on"))
-    elif kind == "Deployment" and bad and ready(_old_pods(owner, world)):
-        text = f"{name} is in a rollout, with {good} of {count(number, 'pod')} ready."
-        steps.append((f"ctl rollout undo {named(owner)}{within(owner)}", "go back to the version that works"))
-    reasons += _troubles(bad)
-    if refusal := _refusal(owner, world):
-        cause, first = why_refused(owner, refusal, world)
-        return answer(owner, sentence(f"{text[:-1]}: {cause}"), [sentence(refusal), *reasons], [*first, *steps])
-    if bad:
-        return answer(owner, text, reasons, steps, cause=_worst(bad))
-    if number == 0 and not pods:
+        steps.append((f"ctl rollout resume {named(owner)}{within(owner)}", "resume the rollout"))
+    elif kind == "Deployment" and unready and ready(_old_pods(owner, world)):
+        text = f"{name} is rolling out, with {ready_count} of {count(desired, 'pod')} ready."
+        steps.append((f"ctl rollout undo {named(owner)}{within(owner)}", "roll back to the working revision"))
+    reasons += _unready_reasons(unready)
+    if error := _refusal(owner, world):
+        cause, first = why_refused(owner, error, world)
+        return answer(owner, sentence(f"{text[:-1]}: {cause}"), [sentence(error), *reasons], [*first, *steps])
+    if unready:
+        return answer(owner, text, reasons, steps, cause=_worst(unready))
+    if desired == 0 and not pods:
         return answer(owner, f"{name} has no pods, because it is scaled to 0.", reasons, is_problem=False)
-    if good < number:
-        reasons.append(because(f"It has {count(len(pods), 'pod')}, and the controller has not made the others yet."))
-        steps.append((f"ctl describe {named(owner)}{within(owner)}", "see the events"))
-        return answer(owner, text, reasons, [*steps, ("ctl status", "see whether the controllers run")])
+    if ready_count < desired:
+        reasons.append(because(f"It has {count(len(pods), 'pod')}; the controller has not created the others yet."))
+        steps.append((f"ctl describe {named(owner)}{within(owner)}", "show its events"))
+        return answer(owner, text, reasons, [*steps, ("ctl status", "check that the controllers are running")])
     alive = [pod for pod in pods if meta.pod_is_ready(pod) and not meta.is_deleting(pod)]
-    sample = max(alive, key=_restarts, default=None)  # its log and its sockets stand for those of all
+    sample = max(alive, key=_restarts, default=None)  # its log and sockets are taken as representative of all pods
     if sample is not None and why_pod(sample, world, None).is_problem:
         return answer(owner, text, reasons, steps, cause=sample)
-    return answer(owner, f"{name} has all its {count(number, 'pod')}.", reasons, steps, is_problem=False)
+    return answer(owner, f"{name} is ready ({ready_count}/{desired} pods).", reasons, steps, is_problem=False)
 
 
 def _restarts(pod: Any) -> int:
@@ -83,7 +83,7 @@ def _restarts(pod: Any) -> int:
 
 
 def _worst(pods: Iterable[Any]) -> Any:
-    """The pod that says most about a failure: not one that is over or only starting, and of the others the newest."""
+    """The pod that best shows a failure: the newest one, preferring pods that are neither starting nor finished."""
 
     def rank(pod: Any) -> tuple[bool, bool, int]:
         is_starting = status_of(pod) in ("ContainerCreating", "PodInitializing")
@@ -93,14 +93,16 @@ def _worst(pods: Iterable[Any]) -> Any:
 
 
 def _refusal(owner: Any, world: World) -> str:
-    """The message with which the API server refuses the controller's pods; "" if it does not."""
-    for each in world.of(owner, "replicasets") if kind_name(owner) == "Deployment" else [owner]:
-        event = world.last_event(each, "FailedCreate", "SuccessfulCreate")
+    """The error with which the API server rejects the controller's pods; "" if there is none."""
+    for controller in world.of(owner, "replicasets") if kind_name(owner) == "Deployment" else [owner]:
+        event = world.last_event(controller, "FailedCreate", "SuccessfulCreate")
         message = event.message if event is not None and event.reason == "FailedCreate" else ""
-        if failure := meta.find_condition(each.status.conditions, "ReplicaFailure"):
+        if failure := meta.find_condition(controller.status.conditions, "ReplicaFailure"):
             return (message or str(failure.message)).removeprefix("Error creating: ")
-        is_short = sum(not meta.pod_is_finished(pod) for pod in world.of(each, "pods")) < wanted(each)
-        if message and is_short and kind_name(each) in ("Job", "StatefulSet", "DaemonSet"):  # they have no condition
+        is_short = sum(not meta.pod_is_finished(pod) for pod in world.of(controller, "pods")) < wanted(controller)
+        if (
+            message and is_short and kind_name(controller) in ("Job", "StatefulSet", "DaemonSet")
+        ):  # they have no condition
             return message.removeprefix("Error creating: ")
     return ""
 
@@ -112,19 +114,21 @@ def _old_pods(deployment: apps.Deployment, world: World) -> list[Any]:
 
 def _rollout(deployment: apps.Deployment, world: World) -> Iterator[pb.Reason]:
     if deployment.spec.paused:
-        yield because("Its rollout is paused: changes of the template wait until it is resumed.")
+        yield because("Its rollout is paused: changes to the template take effect when it is resumed.")
     current = newest(deployment, world.of(deployment, "replicasets"))
     if current is not None and (old := _old_pods(deployment, world)):
         new = world.of(current, "pods")
-        text = f"A rollout is going on: {count(len(new), 'pod')} of the new template, {len(old)} of the old one."
-        yield because(text, ["Old pods go when new ones are ready (maxUnavailable, maxSurge)."], about=current)
+        text = f"A rollout is in progress: {count(len(new), 'pod')} of the new template, {len(old)} of the old one."
+        yield because(
+            text, ["Old pods are removed as new ones become ready (maxUnavailable, maxSurge)."], about=current
+        )
     progress = meta.find_condition(deployment.status.conditions, "Progressing")
     if progress is not None and progress.status == "False":
         text = "The rollout has made no progress for longer than its deadline (progressDeadlineSeconds)."
         yield because(text, [sentence(progress.message)])
 
 
-def _troubles(pods: Sequence[Any]) -> Iterator[pb.Reason]:
+def _unready_reasons(pods: Sequence[Any]) -> Iterator[pb.Reason]:
     """The pods that are not ready, by their state."""
     by_state: dict[str, list[Any]] = {}
     for pod in pods:
@@ -135,66 +139,70 @@ def _troubles(pods: Sequence[Any]) -> Iterator[pb.Reason]:
 
 
 def why_job(job: Any, world: World) -> pb.WhyResponse:
-    """Explain a Job. Its logs are a step only while it has pods."""
+    """Explain a Job. Reading its logs is suggested only while it has pods."""
     name, pods = f"Job {job.metadata.name}", world.of(job, "pods")
-    logs = [(f"ctl logs {named(job)}{within(job)}", "read what its pods wrote")] if pods else []
-    bad = [pod for pod in pods if not meta.pod_is_ready(pod) and pod.status.phase != "Succeeded"]
+    logs = [(f"ctl logs {named(job)}{within(job)}", "show the logs of its pods")] if pods else []
+    unready = [pod for pod in pods if not meta.pod_is_ready(pod) and pod.status.phase != "Succeeded"]
     if meta.condition_is(job.status.conditions, "Complete"):
-        return answer(job, f"{name} has done its work.", steps=logs, is_problem=False)
-    if refusal := _refusal(job, world):
-        cause, steps = why_refused(job, refusal, world)
-        return answer(job, sentence(f"{name} gets no pod: {cause}"), [sentence(refusal)], steps)
+        return answer(job, f"{name} has completed.", steps=logs, is_problem=False)
+    if error := _refusal(job, world):
+        cause, steps = why_refused(job, error, world)
+        return answer(job, sentence(f"{name} cannot create pods: {cause}"), [sentence(error)], steps)
     failure = meta.find_condition(job.status.conditions, "Failed")
     if failure is not None and failure.status == "True":
-        why, look = [sentence(failure.message or failure.reason)], remedies.manifest(job, world, "see its limits")
+        notes, show = [sentence(failure.message or failure.reason)], remedies.manifest(job, world, "show its limits")
         if failure.reason == "DeadlineExceeded":
             text = f"{name} has failed: it ran longer than its deadline of {job.spec.activeDeadlineSeconds} s."
-            return answer(job, text, why, [look])
-        if not bad:
-            pods_are = "You may not list its pods." if "pods" in world.hidden else "No pod is left whose log says why."
-            return answer(job, f"{name} has failed. {pods_are}", why, [look])
-        return answer(job, f"{name} has failed.", why, cause=_worst(bad))
+            return answer(job, text, notes, [show])
+        if not unready:
+            detail = "You may not list its pods." if "pods" in world.hidden else "No failed pod is left to inspect."
+            return answer(job, f"{name} has failed. {detail}", notes, [show])
+        return answer(job, f"{name} has failed.", notes, cause=_worst(unready))
     if job.spec.suspend:
-        step = f"ctl patch {named(job)}{within(job)} {remedies.as_patch({'spec': {'suspend': False}})}", "let it run"
-        return answer(job, f"{name} is suspended, so it makes no pods.", steps=[step])
-    text = f"{name} runs: {job.status.succeeded} succeeded, {job.status.failed} failed, {job.status.active} active."
-    if bad:
-        return answer(job, text, _troubles(bad), cause=_worst(bad))
+        step = f"ctl patch {named(job)}{within(job)} {remedies.as_patch({'spec': {'suspend': False}})}", "resume it"
+        return answer(job, f"{name} is suspended, so it creates no pods.", steps=[step])
+    text = (
+        f"{name} is running: {job.status.succeeded} succeeded, {job.status.failed} failed, {job.status.active} active."
+    )
+    if unready:
+        return answer(job, text, _unready_reasons(unready), cause=_worst(unready))
     return answer(job, text, steps=logs, is_problem=False)
 
 
 def why_cronjob(cronjob: Any, world: World) -> pb.WhyResponse:
     """Explain a CronJob by its newest job."""
     name = f"CronJob {cronjob.metadata.name}"
-    job = max(world.of(cronjob, "jobs"), key=lambda each: each.metadata.creationTimestamp.seconds, default=None)
+    job = max(world.of(cronjob, "jobs"), key=lambda job: job.metadata.creationTimestamp.seconds, default=None)
     if cronjob.spec.suspend:
-        return answer(cronjob, f"{name} is suspended, so it makes no jobs.", is_problem=False)
+        return answer(cronjob, f"{name} is suspended, so it creates no jobs.", is_problem=False)
     if job is not None and why_job(job, world).is_problem:
         return answer(cronjob, f"The last job of {name} has not succeeded.", cause=job)
     if job is None and (warning := world.last_event(cronjob, "FailedCreate")):
-        return answer(cronjob, f"{name} gets no job: {sentence(warning.message)}")
-    return answer(cronjob, f"{name} makes jobs by the schedule '{cronjob.spec.schedule}'.", is_problem=False)
+        return answer(cronjob, f"{name} cannot create jobs: {sentence(warning.message)}")
+    return answer(cronjob, f"{name} creates jobs on the schedule '{cronjob.spec.schedule}'.", is_problem=False)
 
 
 def why_autoscaler(autoscaler: autoscaling.HorizontalPodAutoscaler, world: World) -> pb.WhyResponse:
     """Explain why an autoscaler does or does not scale, from the result of its last decision."""
     name, status, flag = f"Autoscaler {autoscaler.metadata.name}", autoscaler.status, within(autoscaler)
-    bad = [c for c in status.conditions if c.status == "False" and c.type in ("AbleToScale", "ScalingActive")]
+    failed = [c for c in status.conditions if c.status == "False" and c.type in ("AbleToScale", "ScalingActive")]
     limited = meta.find_condition(status.conditions, "ScalingLimited")
     target = autoscaler.spec.scaleTargetRef
-    what = f"{target.kind.lower()}/{target.name}"
-    if bad:
-        steps = [("ctl top pods" + flag, "see whether usage is measured")]
-        if "missing request" in bad[0].message:
-            steps = [(f"ctl set resources {what}{flag} --requests=cpu=100m", "give its containers the missing request")]
-        return answer(autoscaler, f"{name} does not scale {what}: {sentence(bad[0].message)}", steps=steps)
+    ref = f"{target.kind.lower()}/{target.name}"
+    if failed:
+        steps = [("ctl top pods" + flag, "check that metrics are available")]
+        if "missing request" in failed[0].message:
+            steps = [(f"ctl set resources {ref}{flag} --requests=cpu=100m", "add the missing resource request")]
+        return answer(autoscaler, f"{name} cannot scale {ref}: {sentence(failed[0].message)}", steps=steps)
     if not status.conditions:
-        return answer(autoscaler, f"{name} has not decided yet: it looks every 15 seconds.", is_problem=False)
+        return answer(
+            autoscaler, f"{name} has not been evaluated yet: it is checked every 15 seconds.", is_problem=False
+        )
     reasons = [sentence(condition.message) for condition in status.conditions if condition.message]
-    reasons.append("It changes nothing while usage is within 10% of the target.")
+    reasons.append("It does not scale while usage is within 10% of the target.")
     if status.HasField("lastScaleTime"):
-        reasons.append(f"It scaled {ago(status.lastScaleTime, world.now)} for the last time.")
+        reasons.append(f"It last scaled {ago(status.lastScaleTime, world.now)}.")
     is_limited = limited is not None and limited.status == "True"
-    text = f"{name} wants {status.desiredReplicas} replicas, and {what} has {status.currentReplicas}."
+    text = f"{name} requests {status.desiredReplicas} replicas, and {ref} has {status.currentReplicas}."
     steps = [(f"ctl edit hpa/{autoscaler.metadata.name}{flag}", "change its limits")] if is_limited else []
     return answer(autoscaler, text, reasons, steps, is_problem=is_limited)

@@ -1,4 +1,4 @@
-"""The objects that an explanation may use: those that the caller may read, now or at a moment in the past. Pure."""
+"""A read-only view of the cluster for explanations: the objects that the caller may read, now or in the past. Pure."""
 
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import Any, NamedTuple
@@ -14,11 +14,11 @@ Read = Callable[[Kind, str], Sequence[Any] | None]
 """Returns the objects of a kind in a namespace ("" is all); None if the caller may not read them."""
 
 Allows = Callable[[str, str, str, str, str], bool]
-"""Whether a user may do something, given user, verb, API group, resource and namespace. False if it is not known."""
+"""Whether a user is authorized, given user, verb, API group, resource and namespace. False if it is not known."""
 
 
 class Question(NamedTuple):
-    """A question to the nodes: ``log``, ``previous log`` or ``sockets`` of a container, or ``callers`` of a service."""
+    """A query to the nodes: ``log``, ``previous log`` or ``sockets`` of a container, or ``callers`` of a service."""
 
     topic: str
     namespace: str
@@ -27,25 +27,26 @@ class Question(NamedTuple):
 
 
 def log_request(question: Question) -> LogRequest:
-    """The request that answers a question for a log."""
+    """The request that fetches the log for a query."""
     target = ContainerRef(namespace=question.namespace, pod=question.name, container=question.container)
     return LogRequest(target=target, previous=question.topic == "previous log", tail_lines=20, limit_bytes=64 << 10)
 
 
 def log_lines(data: bytes) -> list[str]:
-    """The answer to a question for a log, from the response to that request."""
+    """The result of a log query, from the response to that request."""
     return data.decode(errors="replace").splitlines()
 
 
 ABSENT = "absent"
-"""The answer to a question for sockets if the node runs no such container."""
+"""The result of a sockets query if the node runs no such container."""
 
 
 class World:
     """Looks up objects by the plural of their kind. ``now`` is the time, in seconds since 1970.
 
-    Only nodes know logs and sockets. An explanation that asks for them gets nothing at first, and the question is added
-    to ``questions``. The caller may ask the nodes, put the results into ``answers``, and run the explanation again.
+    Logs and sockets are available only from the nodes. An explanation that needs them gets nothing at first, and its
+    query is added to ``questions``. The caller may query the nodes, store the results in ``answers``, and run the
+    explanation again.
     """
 
     def __init__(self, read: Read, now: float, kinds: Kinds = KNOWN, allows: Allows = lambda *_: False) -> None:
@@ -66,7 +67,7 @@ class World:
         return self._objects(plural, meta.split_key(key)[0]).get(key)
 
     def visible(self, plural: str, namespace: str = "") -> Collection[Any] | None:
-        """The objects of a kind; None if the caller may not list them. Unlike ``list``, it leaves ``hidden`` alone.
+        """The objects of a kind; None if the caller may not list them. Unlike ``list``, it does not update ``hidden``.
 
         Use this for other namespaces, because ``hidden`` does not distinguish them.
         """
@@ -74,7 +75,7 @@ class World:
         return None if objects is None else objects.values()
 
     def peek(self, plural: str, key: str) -> Any | None:
-        """Like ``get``, but leaves ``hidden`` alone."""
+        """Like ``get``, but does not update ``hidden``."""
         return (self._load(plural, meta.split_key(key)[0]) or {}).get(key)
 
     def resolve(self, ref: ObjectRef) -> Any | None:
@@ -95,35 +96,35 @@ class World:
         namespace = obj.metadata.namespace
         if (plural, namespace) not in self._groups:
             groups = self._groups[plural, namespace] = {}
-            for each in self.list(plural, namespace):
-                if above := each.involvedObject if plural == "events" else meta.controller_of(each):
-                    groups.setdefault(above.uid, []).append(each)
+            for item in self.list(plural, namespace):
+                if parent := item.involvedObject if plural == "events" else meta.controller_of(item):
+                    groups.setdefault(parent.uid, []).append(item)
         members: Sequence[Any] = self._groups[plural, namespace].get(obj.metadata.uid, ())
         return members
 
     def log(self, pod: Any, container: str, previous: bool = False) -> Sequence[str]:
         """The last lines of a container's log; none if they are not known."""
-        return self._ask("previous log" if previous else "log", pod, container) or ()
+        return self._query("previous log" if previous else "log", pod, container) or ()
 
     def sockets(self, pod: Any) -> Sequence[Any] | None:
-        """The sockets that listen in a pod's own network (``Socket`` of node.proto); None if they are not known."""
+        """The listening sockets in a pod's network namespace (``Socket`` of node.proto); None if they are not known."""
         sockets = self._sockets(pod)
         return None if sockets is ABSENT or pod.spec.hostNetwork else sockets
 
     def is_absent(self, pod: Any) -> bool:
-        """Whether the pod's node denies that a container runs, although the pod's status says so."""
+        """Whether the node reports no such container, although the pod's status says that it is running."""
         return self._sockets(pod) is ABSENT
 
     def callers(self, service: Any) -> Sequence[Any] | None:
-        """The clients that have connected to a service lately (``Caller`` of node.proto); None if that is not known."""
-        callers: Sequence[Any] | None = self._ask("callers", service, "")
+        """The clients that have connected to a service recently (``Caller`` of node.proto); None if not known."""
+        callers: Sequence[Any] | None = self._query("callers", service, "")
         return callers
 
     def _sockets(self, pod: Any) -> Any:
-        running = (each.name for each in pod.status.containerStatuses if each.state.HasField("running"))
-        return self._ask("sockets", pod, name) if (name := next(running, "")) else None
+        running = (status.name for status in pod.status.containerStatuses if status.state.HasField("running"))
+        return self._query("sockets", pod, name) if (name := next(running, "")) else None
 
-    def _ask(self, topic: str, obj: Any, container: str) -> Any:
+    def _query(self, topic: str, obj: Any, container: str) -> Any:
         question = Question(topic, obj.metadata.namespace, obj.metadata.name, container)
         if question not in self.answers:
             self.questions[question] = None
@@ -147,5 +148,5 @@ class World:
         return sorted(self.of(obj, "events"), key=lambda event: event.lastTimestamp.seconds or event.eventTime.seconds)
 
     def last_event(self, obj: Any, *reasons: str) -> Any | None:
-        """The newest event with one of some reasons."""
+        """The newest event with one of the given reasons."""
         return next((event for event in reversed(self.events(obj)) if event.reason in reasons), None)
