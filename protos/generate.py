@@ -1,6 +1,6 @@
-"""Generate what is made from the .proto files, at build time or by hand: ``python protos/generate.py``.
+"""Generate code and tables from the .proto files, at build time or manually: ``python protos/generate.py``.
 
-This is the Python code of every file, beside the file, the tables of plain messages, fields.tsv and descriptions.tsv.
+The output is a Python module next to each file, the tables of plain messages, fields.tsv and descriptions.tsv.
 None of it is ever committed. setuptools calls :class:`BuildPy` (see ``[tool.setuptools.cmdclass]`` in pyproject.toml)
 for wheels and for editable installs.
 """
@@ -16,7 +16,7 @@ ROOT = Path(__file__).resolve().parent.parent
 
 
 def generate(root: Path = ROOT) -> None:
-    """Run protoc over ``protos/*/*.proto`` below ``root``, then write the tables. Raises SystemExit on a bad file."""
+    """Run protoc on ``protos/*/*.proto`` under ``root``, then write the tables. Raises SystemExit on a bad file."""
     for path in root.glob("protos/*/*_pb2*.py*"):
         if not path.with_name(path.name.partition("_pb2")[0].removesuffix("_plain") + ".proto").exists():
             path.unlink()
@@ -49,7 +49,7 @@ class BuildPy(build_py):
 
     def run(self) -> None:
         generate()
-        shutil.rmtree(self.build_lib, ignore_errors=True)  # else modules of an earlier build would be installed, too
+        shutil.rmtree(self.build_lib, ignore_errors=True)  # Otherwise stale modules of an earlier build are installed.
         super().run()
 
 

@@ -1,7 +1,7 @@
-"""Write fields.tsv: how the fields of Kubernetes objects look in JSON, which is not how proto3 JSON would show them.
+"""Write fields.tsv, which describes the JSON form of Kubernetes objects where it differs from proto3 JSON.
 
-The facts stand in the comments of the .proto files, after ``json:``. protos/README.md explains how to write them. The
-rest of each comment goes into descriptions.tsv.
+The source is the markers after ``json:`` in the comments of the .proto files; protos/README.md explains their syntax.
+The rest of each comment goes into descriptions.tsv.
 """
 
 import re
@@ -20,8 +20,7 @@ MESSAGE_NUMBER, FIELD_NUMBER, NESTED_NUMBER = 4, 2, 3
 
 ENCODINGS = ("duration", "fieldsv1", "intorstring", "microtime", "quantity", "rawextension", "time", "unknown", "verbs")
 SPECIALS = ("either", *ENCODINGS)
-"""The words that may follow ``json:`` at a message that is one JSON value: its encoding, or ``either``: a field is the
-value."""
+"""The markers for a message that is a single JSON value: its encoding, or ``either`` if one field is the value."""
 
 
 @dataclass(frozen=True)
@@ -36,10 +35,10 @@ class Form:
 
 
 Words = dict[str, dict[str, str]]
-"""The words that may follow ``json:`` at a field, and the columns that it sets. Words in capitals stand for an argument
-``{}``.
+"""The markers that may follow ``json:`` on a field, and the columns that each sets. An uppercase word is the argument
+that replaces ``{}``.
 
-Where two words set ``list_type``, the lower one in the table decides. No other column may be set twice.
+If two markers set ``list_type``, the later one in the table takes precedence. No other column may be set twice.
 """
 ALWAYS: Words = {"always": {"written": "always"}}
 POINTER: Words = {"pointer": {"written": "pointer"}, "null": {"written": "null"}}
@@ -72,13 +71,13 @@ WORDS: dict[str, Words] = {
 
 
 class BadComment(ValueError):
-    """The words after ``json:`` are not understood. The text says what is allowed."""
+    """The markers after ``json:`` are invalid. The message lists the allowed ones."""
 
 
 def table(files: FileDescriptorSet) -> str:
     """The text of fields.tsv: a block of lines for each message, its name first. ``files`` need source info.
 
-    Raises BadComment with the file and the line of a comment that is not understood.
+    Raises BadComment with the file and line of an invalid comment.
     """
     blocks = (block for file in files.file if file.package.startswith(PACKAGES) for block in _blocks(file))
     return "\n\n".join(blocks) + "\n"
@@ -87,29 +86,33 @@ def table(files: FileDescriptorSet) -> str:
 def descriptions(files: FileDescriptorSet) -> Iterator[str]:
     """The lines of descriptions.tsv: the full name of a message or field, and its comment without the JSON form."""
     for file in files.file:
-        for place in file.source_code_info.location if file.package.startswith(PACKAGES) else ():
-            text = " ".join(MARKER.sub("", f"{place.leading_comments}\n{place.trailing_comments}").split())
-            if text and place.path[:1] == [MESSAGE_NUMBER] and {*place.path[2::2]} <= {FIELD_NUMBER, NESTED_NUMBER}:
-                named: Any = file.message_type[place.path[1]]
-                names = [file.package, named.name]
-                for number, index in zip(place.path[2::2], place.path[3::2], strict=True):
-                    named = (named.field if number == FIELD_NUMBER else named.nested_type)[index]
-                    names.append(named.name)
+        for location in file.source_code_info.location if file.package.startswith(PACKAGES) else ():
+            text = " ".join(MARKER.sub("", f"{location.leading_comments}\n{location.trailing_comments}").split())
+            if (
+                text
+                and location.path[:1] == [MESSAGE_NUMBER]
+                and {*location.path[2::2]} <= {FIELD_NUMBER, NESTED_NUMBER}
+            ):
+                descriptor: Any = file.message_type[location.path[1]]
+                names = [file.package, descriptor.name]
+                for number, index in zip(location.path[2::2], location.path[3::2], strict=True):
+                    descriptor = (descriptor.field if number == FIELD_NUMBER else descriptor.nested_type)[index]
+                    names.append(descriptor.name)
                 yield f"{'.'.join(names)}\t{text}\n"
 
 
 def _blocks(file: FileDescriptorProto) -> Iterator[str]:
-    comments = {tuple(place.path): place for place in file.source_code_info.location}
+    comments = {tuple(location.path): location for location in file.source_code_info.location}
 
     def words(path: tuple[int, ...]) -> list[str]:
-        place = comments[path]
-        match = MARKER.search(f"{place.leading_comments}\n{place.trailing_comments}")
+        location = comments[path]
+        match = MARKER.search(f"{location.leading_comments}\n{location.trailing_comments}")
         return [" ".join(word.split()) for word in match[1].split(";")] if match else []
 
     def visit(name: str, message: DescriptorProto, path: tuple[int, ...]) -> Iterator[str]:
         at = path
         try:
-            special = _special(words(at))
+            special = _message_encoding(words(at))
             rows = []
             for index, field in enumerate(message.field):
                 at = (*path, FIELD_NUMBER, index)
@@ -126,23 +129,23 @@ def _blocks(file: FileDescriptorProto) -> Iterator[str]:
         yield from visit(f"{file.package}.{message.name}", message, (MESSAGE_NUMBER, index))
 
 
-def _special(words: Sequence[str]) -> str:
+def _message_encoding(words: Sequence[str]) -> str:
     if words and (len(words) > 1 or words[0] not in SPECIALS):
-        raise BadComment(f'"{"; ".join(words)}" does not suit a message; allowed is one of {", ".join(SPECIALS)}')
+        raise BadComment(f'"{"; ".join(words)}" is not valid for a message; expected one of {", ".join(SPECIALS)}')
     return words[0] if words else ""
 
 
 def form(message: DescriptorProto, field: FieldDescriptorProto, words: Sequence[str]) -> Form:
-    """The JSON form of a field whose comment has ``words``."""
+    """The JSON form of a field whose comment has the markers ``words``."""
     kind = _kind(message, field)
-    settings = dict(_known(word, kind) for word in words)
+    settings = dict(_parse_marker(word, kind) for word in words)
     changes: dict[str, str] = {}
     for name in (name for name in WORDS[kind] if name in settings):
         columns = WORDS[kind][name]
         if changes.keys() & columns.keys() - {"list_type"}:
-            raise BadComment(f'"{"; ".join(words)}" contradict each other: leave out one')
+            raise BadComment(f'"{"; ".join(words)}" contradict each other: remove one')
         changes |= {key: value.format(settings[name]) for key, value in columns.items()}
-    return replace(_usual(message, field, kind), **changes)
+    return replace(_default_form(message, field, kind), **changes)
 
 
 def _kind(message: DescriptorProto, field: FieldDescriptorProto) -> str:
@@ -152,8 +155,8 @@ def _kind(message: DescriptorProto, field: FieldDescriptorProto) -> str:
     return "message" if field.type == FieldDescriptorProto.TYPE_MESSAGE else "scalar"
 
 
-def _usual(message: DescriptorProto, field: FieldDescriptorProto, kind: str) -> Form:
-    """The form of a field without a comment."""
+def _default_form(message: DescriptorProto, field: FieldDescriptorProto, kind: str) -> Form:
+    """The form of a field without markers."""
     if kind == "list":
         is_items = field.name == "items" and message.name.endswith("List")
         return Form(field.name, "always") if is_items else Form(field.name, list_type="atomic")
@@ -163,16 +166,16 @@ def _usual(message: DescriptorProto, field: FieldDescriptorProto, kind: str) -> 
     return Form(field.name)
 
 
-def _known(word: str, kind: str) -> tuple[str, str]:
-    """The entry of WORDS for a word from a comment, and the argument in the word."""
+def _parse_marker(word: str, kind: str) -> tuple[str, str]:
+    """Return the key in WORDS that matches a marker, and the marker's argument."""
     for name in WORDS[kind]:
         if match := re.fullmatch(re.sub("[A-Z]+", r"(\\S+(?:, \\S+)*)", name), word):
             return name, "".join(match.groups()).replace(", ", ",")
-    raise BadComment(f'"{word}" does not suit a {kind} field; allowed are {"; ".join(WORDS[kind])}')
+    raise BadComment(f'"{word}" is not valid for a {kind} field; expected {"; ".join(WORDS[kind])}')
 
 
 def write(descriptors: Path, target: Path) -> None:
-    """Write the table for protoc's descriptor set, which has source info, and descriptions.tsv beside it.
+    """Write the table from protoc's descriptor set, which must have source info, and descriptions.tsv next to it.
 
     Raises SystemExit for a bad comment.
     """
