@@ -7,7 +7,7 @@ from contextlib import contextmanager
 
 from control.api.nodes import release_of
 from ctl.connecting.context import Context
-from ctl.local.machines.clusterlock import alone
+from ctl.local.machines.clusterlock import upgrade_lock
 from ctl.local.machines.order import obstacles
 from ctl.local.machines.overview import Machine
 from ctl.local.rootless.entry import as_root
@@ -76,7 +76,7 @@ def _replace_cluster(
     layout: Layout, settings: Settings, running: Sequence[Component], old: Sequence[Component], force: bool
 ) -> list[Machine]:
     """Upgrade a host of a running cluster, when it is its turn. Returns all hosts of the cluster."""
-    with alone(layout, settings, force):
+    with upgrade_lock(layout, settings, force):
         hosts = _list_hosts(layout)
         if not force and (reason := "; ".join(obstacles(release(), settings.node_name, hosts))):
             raise LabError(f"this host cannot be upgraded now: {reason}. Use --force to upgrade anyway")

@@ -14,7 +14,7 @@ from ctl.local.down import bring_down
 from ctl.local.renewal import renew_certificates
 from ctl.local.rootless.entry import inside
 from ctl.local.running import docker, gateway, supervision
-from ctl.local.running.boot import IS_USERS, read_environment
+from ctl.local.running.boot import IS_USER_UNIT, read_environment
 from ctl.local.running.processes import identify
 from ctl.local.running.runtime import WHAT, ensure_runtime
 from ctl.local.state.layout import Layout
@@ -32,14 +32,14 @@ def start(layout: Layout) -> None:
     for name, value in read_environment(layout).items():
         os.environ.setdefault(name, value)
     with exclusive(layout):
-        if IS_USERS or (_is_supervisor_alive() and not supervision.history(layout)):
+        if IS_USER_UNIT or (_is_supervisor_alive() and not supervision.history(layout)):
             bring_up(layout, gateway.decide(layout, settle(layout), None)[0], print)
 
 
 def stop(layout: Layout) -> None:
     """Stop the cluster if the unit is stopped. systemd also runs this when only the supervisor has exited; then do
     nothing."""
-    if IS_USERS or _is_supervisor_alive():
+    if IS_USER_UNIT or _is_supervisor_alive():
         with exclusive(layout):
             bring_down(layout, print)
 

@@ -23,7 +23,7 @@ from ctl.local.etcd import flags as etcd
 from ctl.local.etcd import mark
 from ctl.local.etcd.planes import enter
 from ctl.local.machines import kubeadm, members
-from ctl.local.machines.clusterlock import alone
+from ctl.local.machines.clusterlock import upgrade_lock
 from ctl.local.machines.renewal import renew_worker
 from ctl.local.machines.room import check_ranges
 from ctl.local.renewal import renew_logins
@@ -144,7 +144,7 @@ def boot_settled(layout: Layout, enable: bool | None) -> Iterator[None]:
         boot.install(layout, program)
         if enable:
             boot.write_environment(layout, os.environ)
-        if enable and boot.IS_USERS:
+        if enable and boot.IS_USER_UNIT:
             cli.echo("note: the cluster starts when you log in; after 'loginctl enable-linger', at boot", err=True)
     elif enable is False and was_installed:
         supervision.stop(layout)  # a supervisor without systemd replaces it
@@ -171,7 +171,7 @@ def bring_up(layout: Layout, settings: Settings, report: Say, old: Sequence[Comp
     desired = components(layout, settings)
     absent = missing(layout, desired)
     if old is None and (old := outdated(layout, desired)):
-        with alone(layout, settings):
+        with upgrade_lock(layout, settings):
             return bring_up(layout, settings, report, old)
     check_room(absent)
     if settings.runtime:

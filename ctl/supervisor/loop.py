@@ -322,7 +322,7 @@ class Supervisor:
         for child in self.children.values():
             if child.pid and child.is_kept and child.pending_probe is None and self.restart:
                 child.pending_probe = probe.Question(child.part, child.pid)
-                self.probe_check_at = now + probe.LOOK_INTERVAL_S
+                self.probe_check_at = now + probe.CHECK_INTERVAL_S
 
     def check_probes(self, now: float) -> None:
         """Check which components have responded, and kill those that hang."""
@@ -336,7 +336,7 @@ class Supervisor:
                 self.cancel_probe(child)
             else:
                 unresponsive.append((child, child.pending_probe))
-                self.probe_check_at = now + probe.LOOK_INTERVAL_S
+                self.probe_check_at = now + probe.CHECK_INTERVAL_S
         absent = {name for name, child in self.children.items() if child.pending_probe is not None or not child.pid}
         for child, pending in unresponsive:
             pending.count(self.slowness)

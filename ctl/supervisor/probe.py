@@ -17,7 +17,7 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from ctl.supervisor.part import Part
 
-LOOK_INTERVAL_S = 5.0
+CHECK_INTERVAL_S = 5.0
 """How often to check for responses while some are missing."""
 HTTP2 = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + bytes((0, 0, 0, 4, 0, 0, 0, 0, 0))
 """The start of an HTTP/2 connection: the preface, and SETTINGS without a setting."""
@@ -62,7 +62,7 @@ class Question:
         """Add the time since the last check to ``effective_s``, as far as the component could have used it."""
         now = time.monotonic()
         cpu_s, is_waiting = children.activity(self._pid)
-        elapsed_s = min(now - self._checked_at, 2 * LOOK_INTERVAL_S)  # it is longer if this process had to wait, too
+        elapsed_s = min(now - self._checked_at, 2 * CHECK_INTERVAL_S)  # it is longer if this process had to wait, too
         self.effective_s += rules.chance_s(elapsed_s, cpu_s - self._cpu_s, is_waiting, slowness)
         self._checked_at, self._cpu_s = now, cpu_s
 

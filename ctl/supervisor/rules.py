@@ -13,9 +13,9 @@ five minutes. The backoff resets after a run of ten minutes."""
 BACKOFF_SHORT_S = 3.0
 """The limit for components that running workloads depend on: proxy, runtime and port forwarder."""
 
-PATIENCE_S = 90.0
+LIVENESS_TIMEOUT_S = 90.0
 """How long a component that could respond may leave a probe unanswered before it is restarted."""
-PATIENCE_START_S = 300.0
+STARTUP_TIMEOUT_S = 300.0
 """The same for a component that has not responded since its start."""
 
 BACKUP_INTERVAL_S = 12 * 3600.0
@@ -73,4 +73,4 @@ def is_hung(effective_s: float, has_responded: bool, hangs: int) -> bool:
         has_responded: whether it ever responded since it was started.
         hangs: how many times in a row it was restarted for this. Each doubles the timeout.
     """
-    return effective_s >= (PATIENCE_S if has_responded else PATIENCE_START_S) * 2 ** min(hangs, 5)
+    return effective_s >= (LIVENESS_TIMEOUT_S if has_responded else STARTUP_TIMEOUT_S) * 2 ** min(hangs, 5)

@@ -28,7 +28,7 @@ ANSWER_S, TRIES, PAUSE_S = 5.0, 5, 1.0
 
 
 @contextmanager
-def alone(layout: Layout, settings: Settings, force: bool = False) -> Iterator[None]:
+def upgrade_lock(layout: Layout, settings: Settings, force: bool = False) -> Iterator[None]:
     """Prevent upgrades of other hosts during the block. ``force``: proceed even if one is being upgraded.
 
     If the cluster does not respond, the block runs anyway: the upgrade may be what fixes it. Raises LabError.

@@ -18,9 +18,9 @@ from ctl.local.state.errors import LabError
 from ctl.local.state.layout import Layout
 from knarr.files import replace_file
 
-IS_USERS = bool(rootless_user())
+IS_USER_UNIT = bool(rootless_user())
 CONFIG = Path(os.environ.get("XDG_CONFIG_HOME") or os.path.expanduser("~/.config"))  # noqa: PTH111 - Path may raise
-UNITS = CONFIG / "systemd/user" if IS_USERS else Path("/etc/systemd/system")
+UNITS = CONFIG / "systemd/user" if IS_USER_UNIT else Path("/etc/systemd/system")
 RUNNING = Path("/run/systemd/system")
 """Exists while systemd is this host's init process (sd_booted(3))."""
 
@@ -92,9 +92,9 @@ def unit_text(layout: Layout, supervisor: Sequence[str], python_path: str = "") 
     state_dir = str(layout.state_dir.absolute())
     service = [sys.executable, "-P", "-m", "ctl.local.service"]
     variables = [f"PYTHONPATH={python_path}"] if python_path else []
-    if IS_USERS and layout.is_default:  # the user's systemd may lack a variable of the user's shell
+    if IS_USER_UNIT and layout.is_default:  # the user's systemd may lack a variable of the user's shell
         variables.append(f"XDG_DATA_HOME={layout.state_dir.parent}")
-    return (USERS_UNIT if IS_USERS else UNIT).format(
+    return (USERS_UNIT if IS_USER_UNIT else UNIT).format(
         description=state_dir.replace("%", "%%"),
         mounts=_quote(state_dir),
         # The value is the rest of the line, so it needs no quotes.
@@ -130,7 +130,7 @@ def is_current(layout: Layout, supervisor: Sequence[str]) -> bool:
 
 def is_usable(layout: Layout) -> bool:
     """Whether systemd can start the supervisor now."""
-    return not IS_USERS and RUNNING.is_dir() and is_installed(layout)
+    return not IS_USER_UNIT and RUNNING.is_dir() and is_installed(layout)
 
 
 def install(layout: Layout, supervisor: Sequence[str]) -> None:
@@ -177,7 +177,7 @@ def has(layout: Layout, pid: int) -> bool:
 
 def systemctl(*words: str) -> None:
     """Run a command of the system's or the user's systemd. Raises LabError."""
-    words = ("--user", *words) if IS_USERS else words
+    words = ("--user", *words) if IS_USER_UNIT else words
     try:
         result = subprocess.run(["systemctl", *words], capture_output=True, text=True, check=False)
     except FileNotFoundError as err:

@@ -18,7 +18,7 @@ from ctl.parsing import cli
 from knarr import programs
 from knarr.files import replace_file
 
-USUAL = Path("/run/docker.sock")
+DEFAULT_SOCKET = Path("/run/docker.sock")
 """The default socket of Docker clients, also known as /var/run/docker.sock."""
 UNIT, SYSTEMD_FD, IDLE_S = "knarr-docker", 3, 60.0
 SOCKET_UNIT = """\
@@ -51,7 +51,7 @@ def prepare(layout: Layout, settings: Settings) -> None:
     for TCP if it is enabled. Raises OSError."""
     if layout.is_default and not rootless_user() and not shutil.which("dockerd"):
         with suppress(FileExistsError):
-            USUAL.symlink_to(layout.engine_socket)
+            DEFAULT_SOCKET.symlink_to(layout.engine_socket)
     if settings.docker_tcp:
         from ctl.local.state.pki import ensure_docker_pki
 
@@ -61,8 +61,8 @@ def prepare(layout: Layout, settings: Settings) -> None:
 def unlink(layout: Layout) -> None:
     """Remove the link that :func:`prepare` created."""
     with suppress(OSError):  # there is none, or it is Docker's socket
-        if USUAL.readlink() == layout.engine_socket:
-            USUAL.unlink()
+        if DEFAULT_SOCKET.readlink() == layout.engine_socket:
+            DEFAULT_SOCKET.unlink()
 
 
 @cli.command("socket")
@@ -78,10 +78,10 @@ def service(context: Any, is_removed: bool) -> None:
         return
     if not boot.RUNNING.is_dir():
         raise LabError("socket activation needs systemd, which is not running here: 'ctl up' also creates the socket")
-    if not boot.IS_USERS:
+    if not boot.IS_USER_UNIT:
         unlink(context.layout)
-        if USUAL.exists() and not (boot.UNITS / f"{UNIT}.socket").exists():
-            raise LabError(f'{USUAL} belongs to Docker: use eval "$(ctl env)" to point its clients at knarr')
+        if DEFAULT_SOCKET.exists() and not (boot.UNITS / f"{UNIT}.socket").exists():
+            raise LabError(f'{DEFAULT_SOCKET} belongs to Docker: use eval "$(ctl env)" to point its clients at knarr')
     boot.UNITS.mkdir(parents=True, exist_ok=True)
     for suffix, text in units(context.layout).items():
         replace_file(boot.UNITS / f"{UNIT}.{suffix}", text)
@@ -92,7 +92,7 @@ def service(context: Any, is_removed: bool) -> None:
 
 def units(layout: Layout) -> dict[str, str]:
     """The texts of the socket unit and of its service, by suffix."""
-    has_group = not boot.IS_USERS and any(group.gr_name == "docker" for group in grp.getgrall())
+    has_group = not boot.IS_USER_UNIT and any(group.gr_name == "docker" for group in grp.getgrall())
     return {
         "socket": SOCKET_UNIT.format(group="SocketGroup=docker\n" if has_group else ""),
         "service": SERVICE_UNIT.format(start=boot.command(_action("docker", layout))),

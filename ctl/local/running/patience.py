@@ -15,7 +15,7 @@ from ctl.supervisor import children, rules
 
 T = TypeVar("T")
 
-LOOK_INTERVAL_S = 2.0
+CHECK_INTERVAL_S = 2.0
 
 
 async def patiently(work: Coroutine[Any, Any, T], process: Callable[[], Process | None], deadline_s: float) -> T:
@@ -26,7 +26,7 @@ async def patiently(work: Coroutine[Any, Any, T], process: Callable[[], Process 
     loop, task = asyncio.get_running_loop(), asyncio.ensure_future(work)
     effective_s, cpu_before_s, checked_at = 0.0, 0.0, loop.time()
     try:
-        while not (await asyncio.wait([task], timeout=LOOK_INTERVAL_S))[0]:
+        while not (await asyncio.wait([task], timeout=CHECK_INTERVAL_S))[0]:
             running, now = process(), loop.time()
             cpu_s, is_waiting = children.activity(running.pid) if running else (0.0, False)
             effective_s += rules.chance_s(now - checked_at, max(cpu_s - cpu_before_s, 0.0), is_waiting, slowness=1.0)

@@ -199,7 +199,7 @@ def test_the_service_of_systemds_socket_carries_half_closed_streams(node, tmp_pa
 
 def test_dockers_path_is_linked_only_where_it_is_free(tmp_path, monkeypatch):
     layout, settings = Layout(Path("/var/lib/knarr")), Settings("node", "127.0.0.1")
-    monkeypatch.setattr(dockers, "USUAL", usual := tmp_path / "docker.sock")
+    monkeypatch.setattr(dockers, "DEFAULT_SOCKET", usual := tmp_path / "docker.sock")
     monkeypatch.setenv("PATH", str(tmp_path))
     dockers.prepare(Layout(tmp_path), settings)
     assert not usual.is_symlink()

@@ -49,11 +49,11 @@ spec:
 HOLD = """
 import os, time
 from pathlib import Path
-from ctl.local.machines.clusterlock import alone
+from ctl.local.machines.clusterlock import upgrade_lock
 from ctl.local.state.layout import Layout
 from ctl.local.state.settings import read_settings
 layout = Layout(Path(os.environ["KNARR_STATE_DIR"]))
-with alone(layout, read_settings(layout)):
+with upgrade_lock(layout, read_settings(layout)):
     print("held", flush=True)
     while not (layout.state_dir.parent / "go").exists():
         time.sleep(0.1)
@@ -199,7 +199,7 @@ def test_nothing_is_left_of_a_machine_that_leaves(machines: list[Machine]) -> No
     for flags in ((), ("--force",)):
         assert "claim default/data in " in b.refused("leave", *flags)
     assert "SchedulingDisabled" not in a.ctl("get", "nodes")
-    assert "nothing of node b stays here" in b.ctl("leave", "--delete-volumes")
+    assert "removed all files of node b" in b.ctl("leave", "--delete-volumes")
     assert not b.state_dir.exists()
     assert b.run("ip", "route", "show", "proto", "76").stdout == ""
     assert b.run("nft", "list", "tables").stdout == ""

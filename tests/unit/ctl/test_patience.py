@@ -18,7 +18,7 @@ async def work() -> str:
 async def test_time_in_which_a_component_waits_for_the_machine_does_not_count(
     monkeypatch: pytest.MonkeyPatch, starved: bool
 ) -> None:
-    monkeypatch.setattr(patience, "LOOK_INTERVAL_S", 0.05)
+    monkeypatch.setattr(patience, "CHECK_INTERVAL_S", 0.05)
     monkeypatch.setattr(patience.children, "activity", lambda _: (0.0, starved))
     waiting = patience.patiently(work(), lambda: identify(os.getpid()), 0.2)
     if starved:
@@ -29,6 +29,6 @@ async def test_time_in_which_a_component_waits_for_the_machine_does_not_count(
 
 
 async def test_a_component_without_a_process_is_not_waited_for_for_ever(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(patience, "LOOK_INTERVAL_S", 0.05)
+    monkeypatch.setattr(patience, "CHECK_INTERVAL_S", 0.05)
     with pytest.raises(TimeoutError):
         await patience.patiently(work(), lambda: None, 0.1)

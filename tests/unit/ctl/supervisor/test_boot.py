@@ -18,7 +18,7 @@ ODD = '/tmp/a dir/o\'dd $HOME 100%n "x"'
 @pytest.fixture(autouse=True)
 def of_root(monkeypatch: pytest.MonkeyPatch) -> None:
     """The units here are root's, whoever runs the tests."""
-    monkeypatch.setattr(boot, "IS_USERS", False)
+    monkeypatch.setattr(boot, "IS_USER_UNIT", False)
 
 
 def test_a_unit_is_named_after_its_cluster_as_systemd_escapes_paths() -> None:

@@ -149,7 +149,7 @@ def test_systemd_starts_the_cluster_only_if_ctl_did_not_start_the_supervisor(
     layout: Layout, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("MAINPID", str(os.getpid()))
-    monkeypatch.setattr(service, "IS_USERS", False)
+    monkeypatch.setattr(service, "IS_USER_UNIT", False)
     started: list[Layout] = []
     monkeypatch.setattr(service, "bring_up", lambda layout, *_: started.append(layout))
     service.start(layout)
@@ -191,7 +191,7 @@ def test_a_component_whose_pid_file_cannot_be_written_runs_once(layout: Layout) 
 def test_an_unknown_request_is_answered(layout: Layout) -> None:
     connection = until(lambda: supervision._connect(layout), "it answers")
     with pytest.raises(supervision.LabError, match="does not understand"):
-        connection.ask({"do": "dance"})
+        connection.request({"do": "dance"})
     connection.close()
     assert supervision.history(layout) == {}
 
@@ -201,7 +201,7 @@ def test_a_component_that_hangs_is_killed_and_started_again(layout: Layout) -> N
     supervision.stop(layout)
     hasty = (
         "import sys; from ctl.supervisor import loop, probe, rules; "
-        "loop.PROBE_INTERVAL_S = probe.LOOK_INTERVAL_S = 0.2; rules.PATIENCE_S = 1; loop.main(*sys.argv[1:])"
+        "loop.PROBE_INTERVAL_S = probe.CHECK_INTERVAL_S = 0.2; rules.LIVENESS_TIMEOUT_S = 1; loop.main(*sys.argv[1:])"
     )
     with subprocess.Popen([sys.executable, "-c", hasty, layout.run, layout.log("supervisor")]) as program:
         until(lambda: supervision._connect(layout), "it answers").close()
@@ -218,7 +218,7 @@ def test_a_component_that_hangs_is_killed_and_started_again(layout: Layout) -> N
 def test_a_hung_component_that_ends_before_it_is_killed_does_no_harm(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("ctl.supervisor.rules.PATIENCE_START_S", 0)
+    monkeypatch.setattr("ctl.supervisor.rules.STARTUP_TIMEOUT_S", 0)
     loop = Supervisor(str(tmp_path), str(tmp_path / "log"))
     ended = subprocess.Popen(["sleep", "60"])
     child = Child(Part(supervision.part_of(sleeper("a"), Layout(tmp_path), {})))
@@ -235,8 +235,8 @@ def test_a_hung_component_that_ends_before_it_is_killed_does_no_harm(
 def test_a_component_that_waits_for_the_machine_or_for_another_one_is_left_alone(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("ctl.supervisor.rules.PATIENCE_START_S", 0.5)
-    monkeypatch.setattr("ctl.supervisor.probe.LOOK_INTERVAL_S", 9.0)
+    monkeypatch.setattr("ctl.supervisor.rules.STARTUP_TIMEOUT_S", 0.5)
+    monkeypatch.setattr("ctl.supervisor.probe.CHECK_INTERVAL_S", 9.0)
     loop = Supervisor(str(tmp_path), str(tmp_path / "log"))
     loop.slowness = 100.0
     programs = {"busy": "while True: pass", "held": "input()", "idle": "input()"}
