@@ -25,7 +25,7 @@ def machine(name: str, release: str = "", is_plane: bool = True, member: Member 
 def test_control_planes_come_first() -> None:
     everyone = [machine("a", NEW), machine("b", OLD), machine("c"), machine("d", OLD, False, None)]
     [why] = obstacles(NEW, "d", everyone)
-    assert why == f"control planes come first: upgrade b and c, which had {OLD}, to {NEW}"
+    assert why == f"control planes come first: upgrade b and c from {OLD} to {NEW}"
     assert [*obstacles(NEW, "b", everyone)] == []
     assert [*obstacles(NEW, "d", [machine("a", NEW), *everyone[3:]])] == []
 
