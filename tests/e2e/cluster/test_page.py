@@ -55,7 +55,7 @@ async def test_the_page_shows_why_a_pod_waits(cluster: Any, tmp_path: Path) -> N
         assert await browser.run("location.hash") == "", "the secret is out of the address"
 
         await browser.run("document.querySelector('#waiting a').click()")
-        await browser.sees("has not enough cpu: the pod asks for 640", "#story")
+        await browser.sees("has insufficient cpu: the pod requests 640", "#story")
         await browser.sees("--requests=cpu=", "#story .next")
         await browser.sees("one ready pod", "#ways")
 

@@ -74,7 +74,7 @@ export function steps({ why }) {
     return el("li", {}, ...command(text), el("br"), purpose);
   };
   const pod = [why.cause, why.object].find((each) => each?.kind === "Pod");
-  const runs = pod && ["runs", "is running"].some((verb) => why.summary.includes(`Pod ${pod.name} ${verb}`));
+  const runs = pod && why.summary.includes(`Pod ${pod.name} is running`);
   const terminal = runs && el("li", {}, el("a", { class: "button", href: linkTo({ metadata: pod }, "pods", "terminal") }, "Terminal"), " open a shell in the container");
   return el("div", { class: "next" }, el("b", {}, "Next"), el("ul", {}, why.next.map(step), terminal));
 }

@@ -51,7 +51,7 @@ async def test_answers_show_what_the_caller_may_read(server: Any, client: Client
             stored.status.CopyFrom(obj.status)
             await client.update_status(stored)
     response = await client.why(pb.WhyRequest(object=WEB))
-    assert response.summary.endswith("Node n1 has not enough cpu: the pod asks for 3, and 2 of 2 is free.")
+    assert response.summary.endswith("Node n1 has insufficient cpu: the pod requests 3, and 2 of 2 is free.")
     async with Client(server.address, act_as=("ann", ())) as ann:
         response = await ann.why(pb.WhyRequest(object=WEB))
         assert response.reasons[0].text == "You may not list nodes, so the reasons for each are left out."
