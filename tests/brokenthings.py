@@ -125,20 +125,20 @@ GUARD = {
 WITHOUT_NODE = [
     Broken(
         "pod/big",
-        "not enough memory: the pod asks for 900Gi",
+        "insufficient memory: the pod requests 900Gi",
         [pod("big", resources={"requests": {"memory": "900Gi"}})],
     ),
     Broken(
         "deployment/greedy",
-        "not enough cpu: the pod asks for 640",
+        "insufficient cpu: the pod requests 640",
         [deployment("greedy", resources={"requests": {"cpu": "640"}})],
     ),
     Broken("pod/picky", "lacks the label disk=ssd", [pod("picky", spec={"nodeSelector": {"disk": "ssd"}})]),
     Broken("deployment/tainted", "NODE-2 has the taint gpu=only", [deployment("tainted", spec=on("NODE-2"))]),
-    Broken("pod/closed", "NODE-3 is closed for new pods", [pod("closed", spec=on("NODE-3"))]),
+    Broken("pod/closed", "NODE-3 is unschedulable", [pod("closed", spec=on("NODE-3"))]),
     Broken(
         "pod/stranded",
-        "Node silent is not ready: its kubelet does not report",
+        "Node silent is not ready: its kubelet has stopped reporting",
         [fake_node("silent", "unreachable"), pod("stranded", spec=on("silent"))],
         shows="kubelet",
     ),
@@ -183,13 +183,13 @@ NOT_STARTING = [
         "image unbuilt:v1 is not on node NODE",
         [pod("unbuilt", image="unbuilt:v1", imagePullPolicy="Never")],
     ),
-    Broken("pod/capital", "/Python:v1 is not a valid name", [pod("capital", image="REGISTRY/Python:v1")]),
+    Broken("pod/capital", "/Python:v1 is not a valid image name", [pod("capital", image="REGISTRY/Python:v1")]),
     Broken(
         "pod/private",
         "pull secret regcerd does not exist",
         [pod("private", image="PRIVATE/python:v1", spec={"imagePullSecrets": [{"name": "regcerd"}]})],
     ),
-    Broken("deployment/arm", "another architecture", [deployment("arm", image="arm:v1", command=["/program"])]),
+    Broken("deployment/arm", "not match the architecture", [deployment("arm", image="arm:v1", command=["/program"])]),
     Broken(
         "deployment/unset",
         "ConfigMap settings does not exist",
@@ -210,7 +210,7 @@ NOT_STARTING = [
     ),
     Broken(
         "deployment/root",
-        "runAsNonRoot, and its image runs as root",
+        "runAsNonRoot, but its image runs as root",
         [deployment("root", securityContext={"runAsNonRoot": True})],
     ),
     Broken(
@@ -240,7 +240,7 @@ NOT_STARTING = [
     ),
     Broken(
         "deployment/typo",
-        "its image has no program pyhton3",
+        "its image has no executable pyhton3",
         [deployment("typo", command=["pyhton3"], args=["-c", "import time; time.sleep(1e6)"])],
     ),
 ]
@@ -248,13 +248,13 @@ NOT_STARTING = [
 ENDING = [
     Broken(
         "deployment/crash",
-        "exit code 3.*DATABASE_URL is not set",
+        "exited with code 3.*DATABASE_URL is not set",
         [deployment("crash", "echo starting; echo DATABASE_URL is not set >&2; exit 3")],
         shows="starting\nDATABASE_URL is not set",
     ),
     Broken(
         "deployment/hungry",
-        "more memory than its limit of 48Mi",
+        "exceeded its memory limit of 48Mi",
         [
             deployment(
                 "hungry",
@@ -263,7 +263,7 @@ ENDING = [
             )
         ],
     ),
-    Broken("deployment/brief", "ends without an error", [deployment("brief", "echo all done")], shows="all done"),
+    Broken("deployment/brief", "exited successfully", [deployment("brief", "echo all done")], shows="all done"),
     Broken(
         "pod/unprepared",
         "init container migrate .*no such table",
@@ -304,7 +304,7 @@ ENDING = [
     ),
     Broken(
         "pod/hoarder",
-        "emptyDir data .*own limit of 1Mi",
+        "emptyDir data .*size limit of 1Mi",
         [
             pod(
                 "hoarder",
@@ -313,7 +313,7 @@ ENDING = [
             )
         ],
     ),
-    Broken("job/failed", "exit code 2.*bad row 17", [job("failed", "echo bad row 17; exit 2")], shows="bad row 17"),
+    Broken("job/failed", "with code 2.*bad row 17", [job("failed", "echo bad row 17; exit 2")], shows="bad row 17"),
     Broken(
         "job/slow",
         "longer than its deadline of 1 s",
@@ -339,7 +339,7 @@ WITHOUT_PODS = [
     ),
     Broken(
         "deployment/vague -n counted",
-        "quota memory demands requests.memory",
+        "quota memory requires requests.memory",
         [
             namespace("counted"),
             manifest("ResourceQuota", "memory", namespace="counted", spec={"hard": {"requests.memory": "1Gi"}}),
@@ -348,7 +348,7 @@ WITHOUT_PODS = [
     ),
     Broken(
         "deployment/hooked -n guarded",
-        "webhook guard.example.test of ValidatingWebhookConfiguration guard does not answer",
+        "webhook guard.example.test of ValidatingWebhookConfiguration guard is not responding",
         [
             namespace("guarded", guarded="yes"),
             manifest(
@@ -384,7 +384,7 @@ UNREACHABLE = [
     ),
     Broken(
         "service/walled",
-        "network policy wall lets nobody in",
+        "network policy wall denies all ingress",
         [
             deployment("walled", SERVE),
             service("walled", "walled", 8080),

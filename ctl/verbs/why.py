@@ -111,7 +111,7 @@ def render(response: pb.WhyResponse, width: int, with_namespaces: bool = False) 
     ]
     for name, problem in zip(names, response.problems, strict=True):
         text = problem.summary.removeprefix(f"{problem.object.kind} {problem.object.name} ")
-        log = f" Its last line: {problem.last_line}" if problem.last_line not in text else ""
+        log = f" Last log line: {problem.last_line}" if problem.last_line not in text else ""
         yield f"{name:{max(map(len, names))}}   {text}{log}"
     if response.last_line not in response.summary:
         yield from _lines(pb.Reason(text=f"The last line of its log: {response.last_line}"), 0, width)

@@ -130,7 +130,7 @@ def test_logs_show_what_was_written_and_follow(cluster: Any) -> None:
 def test_the_way_from_a_workloads_name_to_its_last_words(cluster: Any, eventually: Callable[..., Any]) -> None:
     crash = ("sh", "-c", "echo password is hunter2; exit 3")
     cluster.ctl("create", "deployment", "bill", "--image=python:host", "--", *crash)
-    eventually(lambda: "Its last line: password is hunter2" in cluster.ctl("why") or None, "the last line")
+    eventually(lambda: "Last log line: password is hunter2" in cluster.ctl("why") or None, "the last line")
     assert re.search("^deployment/bill +has 0 of 1 pod ready", cluster.ctl("why"), re.MULTILINE)
     for verb in ("why", "logs"):
         done = eventually(lambda verb=verb: d if "hunter2" in (d := cluster.run(verb, "bill")).stdout else None, verb)
@@ -159,7 +159,7 @@ def test_a_pod_is_explained_traced_and_brought_back(cluster: Any) -> None:
     run = ["run", "story", "--image=python:host", "--image-pull-policy=Never", "--restart=Never", "--command", "--"]
     cluster.ctl(*run, "python3", "-m", "http.server", "8000")
     cluster.ctl("wait", "pod/story", "--for=condition=Ready", "--timeout=60s")
-    assert cluster.ctl("why", "pod/story").startswith("Pod story runs and is ready.\n")
+    assert cluster.ctl("why", "pod/story").startswith("Pod story is running and ready.\n")
     assert "Pod story  Running" in cluster.ctl("tree", "pod/story")
     traced = cluster.ctl("trace", "pod/story")
     order = ["create pod story (by kubernetes-admin)", "chooses node", "RunPodSandbox", "CreateContainer", "is ready"]

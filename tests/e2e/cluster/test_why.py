@@ -102,7 +102,7 @@ def test_the_first_line_is_the_cause_and_the_first_step_helps(
         return answer.get("isProblem") and re.search(fill(thing.cause), answer["summary"])
 
     def is_mended(thing: Broken, answer: Any) -> Any:
-        return re.search("runs and is ready|has all its|has done its work|sends requests", answer["summary"]) and (
+        return re.search("is running and ready|is ready [(]|has completed|sends requests", answer["summary"]) and (
             not answer.get("isProblem")
         )
 

@@ -54,7 +54,7 @@ async def test_answers_show_what_the_caller_may_read(server: Any, client: Client
     assert response.summary.endswith("Node n1 has insufficient cpu: the pod requests 3, and 2 of 2 is free.")
     async with Client(server.address, act_as=("ann", ())) as ann:
         response = await ann.why(pb.WhyRequest(object=WEB))
-        assert response.reasons[0].text == "You may not list nodes, so the reasons for each are left out."
+        assert response.reasons[0].text == "You may not list nodes, so the reasons for each node are omitted."
         response = await ann.why(pb.WhyRequest(object=WEB, verb="delete"))
         assert response.is_problem
         assert response.next[0].command == "ctl create rolebinding ann-edit --clusterrole=edit --user=ann -n default"
@@ -83,10 +83,10 @@ async def test_answers_show_what_the_caller_may_read(server: Any, client: Client
     await client.create(ship)
     ref = pb.ObjectRef(api_version="example.com/v1", kind="Ship", namespace="default", name="knarr")
     assert (await client.tree(pb.TreeRequest(object=ref))).root.object.kind == "Ship"
-    assert (await client.why(pb.WhyRequest(object=ref))).summary == "Ship knarr reports no problem."
+    assert (await client.why(pb.WhyRequest(object=ref))).summary == "Ship knarr reports no problems."
     await client.delete(Pod, "web", namespace="default", grace_period_seconds=0)
     response = await client.why(pb.WhyRequest(object=WEB))
-    assert response.summary.startswith("Pod web is gone: it was deleted at ")
+    assert response.summary.startswith("Pod web no longer exists: it was deleted at ")
     assert response.next[-1].command == "ctl undo pod/web"
     with pytest.raises(errors.NotFound):
         await client.tree(pb.TreeRequest(object=WEB))

@@ -39,7 +39,7 @@ def test_the_time_between_two_writes_is_the_work_of_a_component() -> None:
         ("scheduler", "chooses node n1", 0.02, 0.08),
         ("apiserver", "spec.nodeName: n1 (+1)", 0.1, 0.02),
         ("store", "commit", 0.11, 0.01),
-        ("kubelet", "hears of the pod, and prepares its volumes", 0.12, 0.3),
+        ("kubelet", "receives the pod and prepares its volumes", 0.12, 0.3),
         ("kubelet", "StartContainer", 0.42, 0.1),
         ("kubelet", "probes until it is ready", 0.52, 0.38),
         ("apiserver", "status.conditions[Ready]: False → True", 0.9, 0.02),

@@ -56,11 +56,11 @@ def test_each_node_has_its_reason(make_world: MakeWorld, node: Callable[..., str
     response = explain(make_world(text), "pods", "default/web-1")
     assert response.is_problem
     assert text_of(response).splitlines()[:4] == [
-        "Pod web-1 is pending: no node can take it. "
-        "Node n1 has not enough memory: the pod asks for 5Gi, and 4Gi of 4Gi is free.",
-        "Node n2 is closed for new pods (cordoned).",
+        "Pod web-1 is pending: no node can run it. "
+        "Node n1 has insufficient memory: the pod requests 5Gi, and 4Gi of 4Gi is free.",
+        "Node n2 is unschedulable (cordoned).",
         "Node n3 has the taint gpu=only, which the pod does not tolerate.",
-        "Node n4 has not enough memory: the pod asks for 5Gi, and 1Gi of 4Gi is free.",
+        "Node n4 has insufficient memory: the pod requests 5Gi, and 1Gi of 4Gi is free.",
     ]
     assert response.next[0].command.endswith("--requests=memory=1Gi -o yaml | ctl replace --force -f -")
     assert [(n.node, n.refused_by) for n in response.nodes] == [
@@ -74,7 +74,7 @@ def test_each_node_has_its_reason(make_world: MakeWorld, node: Callable[..., str
 def test_the_label_that_is_missing_is_named(make_world: MakeWorld, node: Callable[..., str]) -> None:
     text = node("n1", "disk: hdd") + pod(spec=", nodeSelector: {disk: ssd}")
     response = explain(make_world(text), "pods", "default/web-1")
-    assert response.summary.endswith("Node n1 lacks the label disk=ssd, which the pod's nodeSelector asks for.")
+    assert response.summary.endswith("Node n1 lacks the label disk=ssd, which the pod's nodeSelector requires.")
 
 
 def test_a_user_who_may_not_see_nodes_gets_the_summary_only(make_world: MakeWorld, node: Callable[..., str]) -> None:
@@ -93,7 +93,7 @@ def test_a_pod_is_where_it_has_the_most_points(make_world: MakeWorld, node: Call
     busy = pod(container=", resources: {requests: {memory: 3Gi}}", spec=", nodeName: n1").replace("web-1", "busy")
     world = make_world(f"{node('n1')}---{node('n2')}" + busy + pod(spec=", nodeName: n2", status=ready))
     response = explain(world, "pods", "default/web-1", then=world)
-    assert "It has the most points of 2 nodes that fit." in text_of(response)
+    assert "It has the highest score of 2 nodes that fit." in text_of(response)
     assert [(n.node, n.is_chosen) for n in response.nodes] == [("n1", False), ("n2", True)]
     assert response.nodes[1].total > response.nodes[0].total
 
@@ -112,16 +112,16 @@ CRASH = (
         (CRASH % "exitCode: 137, reason: OOMKilled", "used more memory than its limit"),
         (CRASH % "exitCode: 139", "SIGSEGV"),
         (CRASH % "exitCode: 127", "the command was not found in the image"),
-        (CRASH % "exitCode: 0", "restartPolicy wants it to run"),
+        (CRASH % "exitCode: 0", "restartPolicy requires it to run"),
         ("phase: Failed, reason: Evicted, message: 'The node was low on resource: memory.'", "was evicted"),
-        ("phase: Succeeded", "has done its work"),
+        ("phase: Succeeded", "has completed"),
         (
             "phase: Pending, containerStatuses: [{name: main, image: a, state: {waiting: {reason: ImagePullBackOff}}}]",
             "image a cannot be pulled from Docker Hub",
         ),
         (
             "phase: Running, containerStatuses: [{name: main, state: {running: {}}}]",
-            "its readiness probe does not succeed.",
+            "its readiness probe is failing.",
         ),
     ],
 )
@@ -146,9 +146,9 @@ READY = "phase: Running, podIP: 10.0.0.1, conditions: [{type: Ready, status: '%s
     ("selector", "port", "ready", "words"),
     [
         ("app: web", "8080", "True", "Service web sends requests to 1 pod."),
-        ("app: web", "8080", "False", "Pod web-1 gets nothing: it is not ready."),
+        ("app: web", "8080", "False", "Pod web-1 receives no requests: it is not ready."),
         ("app: web", "http", "True", "pod web-1 has no port named http."),
-        ("app: api", "8080", "True", "Service web asks for app=api (it has web)."),
+        ("app: api", "8080", "True", "Service web requires app=api (it has web)."),
     ],
 )
 def test_why_explains_a_service_without_endpoints(
@@ -205,12 +205,12 @@ status: {conditions: [{type: ScalingActive, status: "False", message: "missing r
 @pytest.mark.parametrize(
     ("plural", "name", "words"),
     [
-        ("persistentvolumeclaims", "default/data", "Volume small does not fit: it is too small: 1Gi."),
-        ("nodes", "lost", "its kubelet does not report any more"),
+        ("persistentvolumeclaims", "default/data", "Volume small does not match: it is too small: 1Gi."),
+        ("nodes", "lost", "its kubelet has stopped reporting"),
         ("namespaces", "old", "1 object with the finalizer example.com/keep"),
         ("deployments", "default/web", "Its rollout is paused"),
         ("horizontalpodautoscalers", "default/auto", "ctl set resources deployment/web --requests=cpu=100m"),
-        ("storageclasses", "slow", "StorageClass slow reports no problem."),
+        ("storageclasses", "slow", "StorageClass slow reports no problems."),
     ],
 )
 def test_why_explains_the_faults_of_other_kinds(make_world: MakeWorld, plural: str, name: str, words: str) -> None:
@@ -280,7 +280,7 @@ WAITS = "phase: Running, containerStatuses: [{name: main, state: {waiting: {reas
 @pytest.mark.parametrize(
     ("status", "words"),
     [
-        (RUNS, "does not run: node n1 no longer has its container"),
+        (RUNS, "is not running: node n1 no longer has its container"),
         (RUNS.replace("running: {}", "terminated: {exitCode: 137, reason: ContainerStatusUnknown}"), "no longer has"),
         (WAITS % ("ContainerCreating", ""), "is starting on node n1"),
         (WAITS % ("ErrImagePull", "no such host"), "ctl image build -t kubia:v1 DIRECTORY"),
@@ -335,7 +335,7 @@ def test_a_taint_that_the_node_sets_itself_leads_to_the_nodes_condition(
     full = node("n1", spec="taints: [{key: node.kubernetes.io/disk-pressure, effect: NoSchedule}]")
     full = full.replace("conditions: [", "conditions: [{type: DiskPressure, status: 'True'}, ")
     response = explain(make_world(full + pod()), "pods", "default/web-1")
-    assert "Node n1 is short of disk" in response.summary and "taint" not in text_of(response)
+    assert "Node n1 is under disk pressure" in response.summary and "taint" not in text_of(response)
 
 
 def test_the_overview_has_a_workload_for_its_pods_with_their_last_line(
@@ -350,7 +350,7 @@ def test_the_overview_has_a_workload_for_its_pods_with_their_last_line(
         ("Deployment", "web-1", "no database"),
         ("Service", "web-1", "no database"),
     ]
-    assert response.reasons[0].text == "You may not list ingresses, so they are left out."
+    assert response.reasons[0].text == "You may not list ingresses, so they were not checked."
 
 
 def test_an_ingress_without_its_certificate_names_the_secret(make_world: MakeWorld) -> None:
