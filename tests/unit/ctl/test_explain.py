@@ -28,7 +28,7 @@ def test_a_field_is_shown_with_its_description_that_of_its_type_and_its_fields(e
     assert description.splitlines() == [
         "DESCRIPTION:",
         "    How new pods replace the old ones.",
-        "    The way in which a deployment replaces its pods.",
+        "    How a deployment replaces its pods.",
     ]
     assert "\n  type\t<string>\n    RollingUpdate (the default) replaces" in fields
     assert "\n  selector\t<LabelSelector> -required-\n" in explain("deploy.spec")

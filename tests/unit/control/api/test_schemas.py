@@ -21,6 +21,6 @@ def test_required_fields_are_listed_and_not_called_so_in_their_description() -> 
     schemas = schemas_of([by_name("deployments")])
     spec = schemas["io.k8s.api.apps.v1.DeploymentSpec"]
     assert spec["required"] == ["selector", "template"]
-    assert spec["properties"]["template"]["description"].endswith("starts a rollout.")
+    assert spec["properties"]["template"]["description"].endswith("triggers a rollout.")
     assert schemas["io.k8s.api.core.v1.EphemeralContainer"]["required"] == ["name"], "from the inlined message"
     assert "required" not in schemas["io.k8s.api.apps.v1.Deployment"]
