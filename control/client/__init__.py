@@ -13,11 +13,11 @@ if TYPE_CHECKING:
 
 __all__ = ["Client", "Informer", "LeaderElector", "Page", "WatchEvent", "WorkQueue", "errors"]
 
-_LATER = {"Informer": "informer", "LeaderElector": "election", "WorkQueue": "workqueue"}
+_LAZY_IMPORTS = {"Informer": "informer", "LeaderElector": "election", "WorkQueue": "workqueue"}
 
 
 def __getattr__(name: str) -> Any:
-    """Import on first use what most command line programs do not need."""
-    if name not in _LATER:
+    """Import on first use the classes that most command line programs do not need."""
+    if name not in _LAZY_IMPORTS:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    return getattr(importlib.import_module(f"{__name__}.{_LATER[name]}"), name)
+    return getattr(importlib.import_module(f"{__name__}.{_LAZY_IMPORTS[name]}"), name)

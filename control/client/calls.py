@@ -1,4 +1,4 @@
-"""How the client's methods call the server."""
+"""The base class through which the client's methods call the server."""
 
 from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Any
@@ -9,7 +9,7 @@ from control.client.wire import ApiErrors
 
 
 class Calls:
-    """The code that all methods of a client share. ``client.py`` says what the settings mean."""
+    """The code that all methods of a client share. ``client.py`` documents the settings."""
 
     server: str
     _stub: Any
@@ -24,11 +24,11 @@ class Calls:
             self._check()
         with ApiErrors(self.server):
             call: Awaitable[Any] = method(request, timeout=self._timeout_s, metadata=self._metadata)
-            answer = await call
+            response = await call
         if self._warn is not None:
-            for warning in getattr(answer, "warnings", ()):
+            for warning in getattr(response, "warnings", ()):
                 self._warn(warning)
-        return answer
+        return response
 
     async def _stream(self, call: Any) -> AsyncIterator[Any]:
         try:

@@ -1,4 +1,4 @@
-"""The typed client of the cluster API: one method per verb, objects in, objects out, ApiErrors raised."""
+"""The typed client of the cluster API. It has one method per verb, takes and returns objects, and raises ApiError."""
 
 import copy
 import json
@@ -31,16 +31,16 @@ class Client(Objects, Subresources, Insight):
     """A connection to the apiserver.
 
     Args:
-        server: ``host:port``, or several, as a sequence or separated by commas. The client uses any that answers.
+        server: ``host:port``, or several, as a sequence or separated by commas. The client uses any that responds.
         tls: the client's certificate and key, and the cluster's CA; None for plaintext.
-        timeout_s: limit of each unary call; None for no limit.
+        timeout_s: timeout of each unary call; None for no timeout.
         field_manager: the name of the writer in managedFields.
         act_as: the name and groups of a user to impersonate. The client's roles must allow it.
         warn: called with each warning that the server returns.
         trace_id: the W3C trace id that all requests of the client carry, 32 hexadecimal digits.
-        login: how to use a cluster that has only Kubernetes' HTTP API. ``server`` and ``tls`` do not matter then.
-        more_servers: a file with the addresses of further servers, a line each. It may change while the client is open.
-        service: the methods of the cluster API, if the caller has them. The client makes no connection then.
+        login: the credentials for a cluster that has only Kubernetes' HTTP API. Overrides ``server`` and ``tls``.
+        more_servers: a file with additional server addresses, one per line. It may change while the client is open.
+        service: an existing implementation of the cluster API's methods. If set, the client opens no connection.
         blocking: calls block the thread and need no event loop (see ``knarr.rpc.calls``). Such a client starts faster,
             which suits short commands, but has no exec, attach and port_forward.
 
@@ -72,7 +72,7 @@ class Client(Objects, Subresources, Insight):
             self._metadata += (("traceparent", f"00-{trace_id}-{trace_id[:15]}1-01"),)
         self._service = service
         self._connection: Any = None
-        self._former: Any = None
+        self._previous_connection: Any = None
         self._check: Callable[[], None] | None = None
         if service is not None:
             return
@@ -81,7 +81,7 @@ class Client(Objects, Subresources, Insight):
 
             self._connection = HttpConnection(login, blocking)
         elif blocking:
-            self._service = _blocking(servers, tls)
+            self._service = _blocking_service(servers, tls)
         else:
             from control.client.connection import Connection
 
@@ -106,28 +106,28 @@ class Client(Objects, Subresources, Insight):
         await self.aclose()
 
     async def aclose(self) -> None:
-        """Close the connection; running calls and watches end."""
+        """Close the connection. This terminates active calls and watches."""
         if self._connection is None:
             self._service.close()
         else:
             await self._connection.aclose()
-        if self._former is not None:
-            await self._former.aclose()
+        if self._previous_connection is not None:
+            await self._previous_connection.aclose()
 
     def go_over_http(self, login: "Login") -> None:
-        """Use the cluster's HTTP API from now on. Calls that run already go on."""
+        """Use the cluster's HTTP API from now on. Active calls continue."""
         from control.client.http.connection import HttpConnection
 
         if self.is_http:
             return
         if self._service is not None:
             self._service.close()
-        self._former = self._connection
+        self._previous_connection = self._connection
         self._connection = HttpConnection(login, blocking=self._service is not None)
         self._service, self.server, self.is_http = None, login.server, True
 
     def checked(self, check: Callable[[], None]) -> Self:
-        """The same client, for work that may have to stop: ``check`` runs before each call, and can raise an error."""
+        """A copy of the client that runs ``check`` before each call. ``check`` can raise to prevent the call."""
         other = copy.copy(self)
         other._check = check
         return other
@@ -147,17 +147,17 @@ class Client(Objects, Subresources, Insight):
         from control.api.custom.definitions import kinds_of
         from protos.k8s.apiextensions_v1_pb2 import CustomResourceDefinition
 
-        answer = await self._call(self._stub.Definitions, pb.DefinitionsRequest(name=name))
-        for packed in answer.definitions:
+        response = await self._call(self._stub.Definitions, pb.DefinitionsRequest(name=name))
+        for packed in response.definitions:
             definition = unpack(CustomResourceDefinition, packed)
             define(definition.metadata.name, kinds_of(definition))
-        return bool(answer.definitions)
+        return bool(response.definitions)
 
     async def read_elsewhere(self, path: str) -> Any:
-        """The document that a server behind an API service has at a path of Kubernetes' HTTP API, such as custom
+        """Get the document that an aggregated API server serves at a path of Kubernetes' HTTP API, such as custom
         metrics.
 
-        Returns the decoded JSON. Raises NotFound if there is no such server, and what it answers itself.
+        Returns the decoded JSON. Raises NotFound if there is no such server, or the error that the server returns.
         """
         return json.loads((await self._call(self._stub.ReadElsewhere, pb.ReadElsewhereRequest(path=path))).body)
 
@@ -166,7 +166,7 @@ class Client(Objects, Subresources, Insight):
         return await self._call(self._stub.Version, pb.VersionRequest())
 
     async def workload_images(self, known: Sequence[str] | None = None) -> list[str]:
-        """The images that workloads name, sorted. With ``known``, wait up to 20 seconds for them to differ from it.
+        """The images that workloads use, sorted. With ``known``, wait up to 20 seconds for them to differ from it.
 
         Only knarr's gRPC API offers this.
         """
@@ -174,20 +174,20 @@ class Client(Objects, Subresources, Insight):
         return list((await self._call(self._stub.WorkloadImages, request)).images)
 
     async def open_page(self, owner: int | None = None) -> pb.OpenPageResponse:
-        """Let one browser sign in to the cluster's page. ``owner`` is the Linux user who runs it; None for any.
+        """Let one browser sign in to the web UI. ``owner`` is the Linux user who runs the browser; None for any.
 
-        Raises NotImplementedYet if the cluster has no page.
+        Raises NotImplementedYet if the cluster has no web UI.
         """
         return await self._call(self._stub.OpenPage, pb.OpenPageRequest(owner=owner))
 
 
 def split_servers(server: str | Sequence[str]) -> list[str]:
-    """The addresses in a comma-separated text or a sequence."""
+    """The addresses in a comma-separated string or a sequence."""
     parts = server.split(",") if isinstance(server, str) else server
     return [part.strip() for part in parts if part.strip()]
 
 
-def _blocking(servers: Sequence[str], tls: TLS | None) -> Any:
+def _blocking_service(servers: Sequence[str], tls: TLS | None) -> Any:
     """The methods of the cluster API as blocking calls."""
     methods = methods_of(pb.DESCRIPTOR.services_by_name["Cluster"])
     if len(servers) == 1:

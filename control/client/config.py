@@ -1,6 +1,6 @@
 """Read the server's address and the client's credentials from a config file.
 
-The file has the form of a kubeconfig (clusters, users, contexts), or is one that kubectl uses too.
+The file has the structure of a kubeconfig (clusters, users, contexts), and may be shared with kubectl.
 """
 
 from collections.abc import Mapping, Sequence
@@ -23,7 +23,7 @@ class ConfigError(ValueError):
 
 
 class ActAs(NamedTuple):
-    """The user whom a client impersonates; nobody if ``name`` is empty. ``extra`` has pairs of key and value."""
+    """The user that a client impersonates; none if ``name`` is empty. ``extra`` holds key-value pairs."""
 
     name: str = ""
     groups: Sequence[str] = ()
@@ -31,12 +31,12 @@ class ActAs(NamedTuple):
     extra: Sequence[tuple[str, str]] = ()
 
     def headers(self) -> tuple[tuple[str, str], ...]:
-        """The headers of a request, over gRPC and HTTP. Raises ConfigError if there are groups or more, but no name."""
+        """The request headers, for gRPC and HTTP. Raises ConfigError if other fields are set without a name."""
         if not self.name and any(self):
             raise ConfigError("groups, a uid or extras are impersonated without a user: name one with --as")
         pairs = [("user", self.name), ("uid", self.uid), *(("group", group) for group in self.groups)]
         pairs += [(f"extra-{quote(key, safe='').lower()}", value) for key, value in self.extra]
-        return tuple((f"impersonate-{what}", value) for what, value in pairs if value)
+        return tuple((f"impersonate-{field}", value) for field, value in pairs if value)
 
 
 @dataclass(frozen=True)
@@ -47,9 +47,9 @@ class Target:
     tls: TLS | None
     namespace: str = "default"
     http: str = ""
-    """The URL of Kubernetes' HTTP API, if the config has it beside ``server``."""
+    """The URL of Kubernetes' HTTP API, if the config has it in addition to ``server``."""
     login: "Login | None" = None
-    """How to use a cluster that has only the HTTP API. None: ``server`` speaks gRPC."""
+    """The credentials for a cluster that has only the HTTP API. None if ``server`` is a gRPC address."""
     act_as: ActAs = ActAs()  # noqa: RUF009 - it is immutable
 
 
@@ -89,7 +89,7 @@ def target_in(path: Path, config: Mapping[str, Any], context: str | None = None)
 
 def _act_as(path: Path, user: Mapping[str, Any]) -> ActAs:
     groups, extra = user.get("as-groups") or [], user.get("as-user-extra") or {}
-    if not isinstance(extra, dict) or not all(isinstance(each, list) for each in (groups, *extra.values())):
+    if not isinstance(extra, dict) or not all(isinstance(value, list) for value in (groups, *extra.values())):
         raise ConfigError(f"{path}: as-groups must be a list, and as-user-extra a map of lists")
     pairs = tuple((str(key), str(value)) for key, values in extra.items() for value in values)
     return ActAs(str(user.get("as") or ""), tuple(map(str, groups)), str(user.get("as-uid") or ""), pairs)

@@ -15,7 +15,7 @@ from protos.knarr.cluster_pb2_grpc import ClusterStub
 class Connection:
     """gRPC channels to the API servers. ``stub`` is for the next call.
 
-    ``more``: a file with further servers, a line each. It is read again whenever a server fails.
+    ``more`` is a file with additional servers, one per line. It is reread whenever a server fails.
     """
 
     def __init__(self, servers: str | Sequence[str], tls: TLS | None, more: Path | None = None) -> None:
@@ -23,23 +23,23 @@ class Connection:
         self._tls, self._more = tls, more
         self._channels: dict[str, Any] = {}
         self._stubs: list[Callable[[], Any]] = []
-        self._any = Failover(self._stubs, asyncio.sleep, self._look)
+        self._failover = Failover(self._stubs, asyncio.sleep, self._reload_servers)
         for address in addresses:
             self._add(address, len(addresses) > 1)
-        self._look()
+        self._reload_servers()
 
     def _add(self, server: str, is_one_of_several: bool) -> None:
-        is_far = self._more is not None and not server.startswith("127.")  # the end of a near one is noticed at once
-        is_near = not (is_one_of_several or is_far)
-        channel = Channel(server, self._tls) if is_near else open_channel(server, self._tls, ONE_OF_SEVERAL)
+        is_remote = self._more is not None and not server.startswith("127.")  # a local server's exit is noticed at once
+        is_local = not (is_one_of_several or is_remote)
+        channel = Channel(server, self._tls) if is_local else open_channel(server, self._tls, ONE_OF_SEVERAL)
         self._channels[server], stub = channel, ClusterStub(channel)
         self._stubs.append(lambda: stub)
 
-    def _look(self) -> None:
-        """Use the servers that the file lists now, too. One that it no longer lists stays, and does not answer."""
+    def _reload_servers(self) -> None:
+        """Add the servers that the file currently lists. A server that it no longer lists is kept, and fails."""
         if self._more is None:
             return
-        with suppress(OSError):  # there is none before the cluster has several machines
+        with suppress(OSError):  # the file does not exist until the cluster has several hosts
             for server in self._more.read_text().split():
                 if server not in self._channels:
                     self._add(server, is_one_of_several=True)
@@ -47,9 +47,9 @@ class Connection:
     @property
     def stub(self) -> Any:
         """The stub for a new call."""
-        return self._any if self._more or len(self._stubs) > 1 else self._stubs[0]()
+        return self._failover if self._more or len(self._stubs) > 1 else self._stubs[0]()
 
     async def aclose(self) -> None:
-        """Close all channels; running calls and watches end."""
+        """Close all channels. This terminates active calls and watches."""
         for channel in self._channels.values():
             await channel.close()

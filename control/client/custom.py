@@ -13,7 +13,7 @@ from protos.k8s.apiextensions_v1_pb2 import CustomResourceDefinition
 
 
 class CustomInformers:
-    """Keeps a copy of the objects of some custom resources, each named ``plural.group``, in its preferred version."""
+    """Caches the objects of custom resources, each named ``plural.group``, in the preferred version."""
 
     def __init__(self, client: Client, resources: Iterable[str], on_change: Callable[[], None]) -> None:
         """``on_change`` is called after any object or CRD has changed."""
@@ -37,12 +37,12 @@ class CustomInformers:
         return self._messages.get(resource)
 
     async def run(self) -> None:
-        """Follow the API server until cancelled."""
+        """Watch the API server until cancelled."""
         async with asyncio.TaskGroup() as tasks:
             for resource in self._resources:
-                tasks.create_task(self._follow_definition(resource, tasks), name=resource)
+                tasks.create_task(self._watch_definition(resource, tasks), name=resource)
 
-    async def _follow_definition(self, resource: str, tasks: asyncio.TaskGroup) -> None:
+    async def _watch_definition(self, resource: str, tasks: asyncio.TaskGroup) -> None:
         definitions = Informer(self._client, CustomResourceDefinition, field_selector=f"metadata.name={resource}")
         changed = asyncio.Event()
         definitions.add_handler(lambda old, new: changed.set())
@@ -63,11 +63,11 @@ class CustomInformers:
                 self._messages.pop(resource, None)
                 self._on_change()
             elif message is not watched:
-                task = tasks.create_task(self._follow_objects(resource, message), name="objects")
+                task = tasks.create_task(self._watch_objects(resource, message), name="objects")
             watched = message
             await changed.wait()
 
-    async def _follow_objects(self, resource: str, message: type[Any]) -> None:
+    async def _watch_objects(self, resource: str, message: type[Any]) -> None:
         informer = Informer(self._client, message)
         informer.add_handler(lambda old, new: self._on_change())
         async with asyncio.TaskGroup() as tasks:

@@ -2,8 +2,8 @@
 
 A candidate does not trust the clocks of others: it takes over a lease that has not changed for the lease's duration,
 measured by its own monotonic clock. A leader that cannot renew within ``renew_deadline_s`` stops leading before
-another may start. What it does meanwhile goes through a client with :meth:`LeaderElector.check`: so a process that was
-stopped, or on a machine that slept, writes nothing when it wakes up as a former leader.
+another may start. The leader makes its requests through a client that calls :meth:`LeaderElector.check`, so a former
+leader writes nothing when it resumes after the process was stopped or the host was suspended.
 Source: client-go tools/leaderelection.
 """
 
@@ -28,21 +28,21 @@ log = logging.getLogger(__name__)
 BOOT, NETWORK = Path("/proc/sys/kernel/random/boot_id"), Path("/proc/self/ns/net")
 LEASE_S, RENEW_DEADLINE_S, RETRY_S = 15, 10.0, 2.0
 RENEW_AT = 0.5
-"""The part of the deadline after which a leader renews its lease. Renewals are most of what an idle cluster does."""
+"""The fraction of the deadline after which a leader renews its lease. Renewals dominate the load of an idle cluster."""
 
 
 def identity_of(listen: str) -> str:
-    """The identity of the process that serves on ``listen``: host name, address, and a mark of the machine.
+    """The identity of the process that serves on ``listen``: hostname, address, and a fingerprint of the host.
 
-    After a kill it is the same, so that the process takes its own lease back at once. Machines often have the same host
-    name, and the same loopback address always: the mark is of the kernel's boot and of the network namespace.
+    The identity survives a restart, so a killed process reacquires its own lease immediately. Hosts often share a
+    hostname and always share the loopback address, so the fingerprint covers the boot ID and the network namespace.
     """
-    mark = hashlib.sha256(f"{BOOT.read_text()}{NETWORK.readlink()}".encode()).hexdigest()[:8]
-    return f"{socket.gethostname()}_{listen}_{mark}"
+    fingerprint = hashlib.sha256(f"{BOOT.read_text()}{NETWORK.readlink()}".encode()).hexdigest()[:8]
+    return f"{socket.gethostname()}_{listen}_{fingerprint}"
 
 
 def _now() -> float:
-    """Seconds since the boot, those included in which the machine slept."""
+    """Seconds since boot, including the time during which the host was suspended."""
     return time.clock_gettime(time.CLOCK_BOOTTIME)
 
 
@@ -71,11 +71,11 @@ class LeaderElector:
         self._renewed_at = float("-inf")
         self._freed = asyncio.Event()
         self._held: Lease | None = None
-        """The lease as this candidate has written it last; None when it must be read first."""
+        """The lease as this candidate last wrote it; None when it must be read first."""
         self.is_leader = False
 
     def check(self) -> None:
-        """Raise Unavailable unless the lease was renewed lately. The leader's client has it (``Client.checked``)."""
+        """Raise Unavailable unless the lease was renewed recently. The leader's client calls it before each request."""
         if _now() - self._renewed_at > self._renew_deadline_s:
             raise errors.Unavailable(f"{self.identity} no longer holds the lease {self._name}: it must not act")
 
@@ -110,16 +110,16 @@ class LeaderElector:
             await renewal
             return False
         finally:
-            self._renewed_at = float("-inf")  # before the work hears of it
+            self._renewed_at = float("-inf")  # before the work is cancelled
             for task in (work, renewal):
                 task.cancel()
             await asyncio.gather(work, renewal, return_exceptions=True)
 
     async def _acquire(self) -> None:
-        """Try now and then, and at once when the leader has released the lease."""
+        """Try to acquire the lease periodically, and immediately when the leader releases it."""
         watching = asyncio.create_task(self._watch(), name=f"watch-{self._name}")
         try:
-            while not await self._tried():
+            while not await self._attempt():
                 self._freed.clear()
                 with contextlib.suppress(TimeoutError):
                     async with asyncio.timeout(self._retry_s * random.uniform(1.0, 1.2)):
@@ -129,7 +129,7 @@ class LeaderElector:
             await asyncio.gather(watching, return_exceptions=True)
 
     async def _watch(self) -> None:
-        """Set ``_freed`` whenever nobody holds the lease."""
+        """Set ``_freed`` whenever the lease has no holder."""
         field = f"metadata.name={self._name}"
         while True:
             with contextlib.suppress(errors.ApiError):
@@ -145,12 +145,12 @@ class LeaderElector:
         renewed_at, pause_s = loop.time(), self._renew_deadline_s * RENEW_AT
         with contextlib.suppress(TimeoutError):
             while True:
-                async with asyncio.timeout_at(renewed_at + self._renew_deadline_s):  # a late answer does not count
+                async with asyncio.timeout_at(renewed_at + self._renew_deadline_s):  # a late response does not count
                     await asyncio.sleep(pause_s)
                     tried_at = loop.time()
-                    renewed = await self._tried()
+                    renewed = await self._attempt()
                 if renewed:
-                    # The slower the server answers, the earlier it must be asked again.
+                    # The slower the server responds, the earlier the next renewal must start.
                     took_s, renewed_at = loop.time() - tried_at, tried_at
                     pause_s = max(0.0, self._renew_deadline_s * RENEW_AT - 2 * took_s)
                     continue
@@ -158,12 +158,12 @@ class LeaderElector:
                 if self._observed is not None and self._observed[0] not in ("", self.identity):
                     return
 
-    async def _tried(self) -> bool:
+    async def _attempt(self) -> bool:
         """Try once to take or renew the lease. Returns False if the server fails."""
         tried_at = _now()
         try:
             async with asyncio.timeout(self._renew_deadline_s / 2):
-                if await self._try():
+                if await self._try_acquire_or_renew():
                     self._renewed_at = tried_at
                     return True
                 return False
@@ -171,21 +171,21 @@ class LeaderElector:
             log.debug("lease attempt failed", extra={"lease": self._name, "cause": str(err)})
             return False
 
-    async def _try(self) -> bool:
+    async def _try_acquire_or_renew(self) -> bool:
         held, self._held = self._held, None
         if held is not None:
-            with contextlib.suppress(errors.Conflict, errors.NotFound):  # somebody else has written it: read it
-                self._hold(await self._client.update(self._claimed(held, taken_over=False)))
+            with contextlib.suppress(errors.Conflict, errors.NotFound):  # another process has written it: reread it
+                self._hold(await self._client.update(self._with_holder(held, taken_over=False)))
                 return True
         lease = await self._read()
         if lease is None:
-            self._hold(await self._client.create(self._claimed(Lease(), taken_over=True)))
+            self._hold(await self._client.create(self._with_holder(Lease(), taken_over=True)))
             return True
         self._observe(lease)
-        ours = lease.spec.holderIdentity == self.identity
-        if not ours and not self._expired(lease):
+        is_holder = lease.spec.holderIdentity == self.identity
+        if not is_holder and not self._is_expired(lease):
             return False
-        self._hold(await self._client.update(self._claimed(lease, taken_over=not ours)))
+        self._hold(await self._client.update(self._with_holder(lease, taken_over=not is_holder)))
         return True
 
     def _hold(self, lease: Lease) -> None:
@@ -203,13 +203,13 @@ class LeaderElector:
         if seen != self._observed:
             self._observed, self._observed_at = seen, asyncio.get_running_loop().time()
 
-    def _expired(self, lease: Lease) -> bool:
+    def _is_expired(self, lease: Lease) -> bool:
         if not lease.spec.holderIdentity:
             return True
         age_s = asyncio.get_running_loop().time() - self._observed_at
         return age_s > (lease.spec.leaseDurationSeconds or self._lease_s)
 
-    def _claimed(self, lease: Lease, taken_over: bool) -> Lease:
+    def _with_holder(self, lease: Lease, taken_over: bool) -> Lease:
         """A copy of the lease with this candidate as its holder, renewed now."""
         claimed: Lease = meta.copy_of(lease)
         claimed.metadata.name, claimed.metadata.namespace = self._name, self._namespace
@@ -222,7 +222,7 @@ class LeaderElector:
         return claimed
 
     async def _release(self) -> None:
-        """Release the lease if this candidate still holds it. If the server does not answer, the lease expires."""
+        """Release the lease if this candidate still holds it. If the server does not respond, the lease expires."""
         self._held = None
         try:
             async with asyncio.timeout(self._retry_s):

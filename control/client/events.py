@@ -1,4 +1,4 @@
-"""Record events, which tell users what a component did to an object. Recording never waits and never fails.
+"""Records events, which show users what a component did to an object. Recording never blocks and never fails.
 
 A repeated event increases the count of the stored one, as in Kubernetes. The queue holds ``QUEUE_MAX`` events. When it
 is full, new events are dropped, because the first ones show how a problem began.
@@ -30,7 +30,7 @@ Identity = tuple[str, str, str, str]
 
 
 @dataclass(frozen=True)
-class _Recorded:
+class _QueuedEvent:
     reference: core.ObjectReference
     type: str
     reason: str
@@ -41,12 +41,12 @@ class _Recorded:
     @property
     def identity(self) -> Identity:
         """Events with the same identity are repetitions of one event."""
-        who = self.reference.uid or f"{self.reference.kind}/{self.reference.namespace}/{self.reference.name}"
-        return (f"{who}#{self.reference.fieldPath}", self.type, self.reason, self.message)
+        subject = self.reference.uid or f"{self.reference.kind}/{self.reference.namespace}/{self.reference.name}"
+        return (f"{subject}#{self.reference.fieldPath}", self.type, self.reason, self.message)
 
 
-class _Sent(NamedTuple):
-    """What a repetition needs of a stored event. The whole message would take ten times the memory."""
+class _StoredEvent(NamedTuple):
+    """The fields of a stored event that are needed to update its count. The full message is ten times as large."""
 
     namespace: str
     name: str
@@ -58,9 +58,9 @@ class EventRecorder:
 
     def __init__(self, client: Client, component: str, host: str = "") -> None:
         self._client, self._component, self._host = client, component, host
-        self._queue: deque[_Recorded] = deque()
+        self._queue: deque[_QueuedEvent] = deque()
         self._wake = asyncio.Event()
-        self._sent: OrderedDict[Identity, _Sent] = OrderedDict()
+        self._sent: OrderedDict[Identity, _StoredEvent] = OrderedDict()
         self.dropped = 0
 
     def named(self, component: str) -> "EventRecorder":
@@ -70,11 +70,11 @@ class EventRecorder:
         return other
 
     def normal(self, obj: Any, reason: str, message: str, field_path: str = "") -> None:
-        """Record an event of type Normal: something worked as it should."""
+        """Record an event of type Normal, for an operation that succeeded."""
         self.record(reference_to(obj, field_path), NORMAL, reason, message)
 
     def warning(self, obj: Any, reason: str, message: str, field_path: str = "") -> None:
-        """Record an event of type Warning: something failed."""
+        """Record an event of type Warning, for an operation that failed."""
         self.record(reference_to(obj, field_path), WARNING, reason, message)
 
     def record(self, reference: core.ObjectReference, type_: str, reason: str, message: str) -> None:
@@ -83,7 +83,7 @@ class EventRecorder:
             self.dropped += 1
             return
         self._queue.append(
-            _Recorded(reference, type_, reason, redacted(message)[:MESSAGE_MAX], time.time(), self._component)
+            _QueuedEvent(reference, type_, reason, redacted(message)[:MESSAGE_MAX], time.time(), self._component)
         )
         self._wake.set()
 
@@ -106,31 +106,31 @@ class EventRecorder:
         except TimeoutError:
             log.debug("events not sent", extra={"count": len(self._queue)})
 
-    async def _send(self, recorded: _Recorded) -> None:
+    async def _send(self, recorded: _QueuedEvent) -> None:
         known = self._sent.get(recorded.identity)
         try:
-            event = await (self._again(known, recorded) if known is not None else self._first(recorded))
+            event = await (self._increment(known, recorded) if known is not None else self._first(recorded))
         except errors.ApiError as err:
             self._sent.pop(recorded.identity, None)
             log.debug("event not recorded", extra={"reason": recorded.reason, "cause": err.message})
             return
-        self._sent[recorded.identity] = _Sent(event.metadata.namespace, event.metadata.name, event.count)
+        self._sent[recorded.identity] = _StoredEvent(event.metadata.namespace, event.metadata.name, event.count)
         self._sent.move_to_end(recorded.identity)
         while len(self._sent) > REMEMBERED_MAX:
             self._sent.popitem(last=False)
 
-    async def _first(self, recorded: _Recorded) -> core.Event:
+    async def _first(self, recorded: _QueuedEvent) -> core.Event:
         fields = (recorded.type, recorded.reason, recorded.message, recorded.at, recorded.component)
         event = event_about(recorded.reference, *fields)
         if self._host:
             event.source.host = event.reportingInstance = self._host
         return await self._client.create(event)
 
-    async def _again(self, known: _Sent, recorded: _Recorded) -> core.Event:
-        again = {"count": known.times + 1, "lastTimestamp": times.format_seconds(int(recorded.at))}
+    async def _increment(self, known: _StoredEvent, recorded: _QueuedEvent) -> core.Event:
+        patch = {"count": known.times + 1, "lastTimestamp": times.format_seconds(int(recorded.at))}
         try:
             return await self._client.patch(
-                core.Event, known.name, again, namespace=known.namespace, patch_type="merge"
+                core.Event, known.name, patch, namespace=known.namespace, patch_type="merge"
             )
         except errors.NotFound:
             return await self._first(recorded)

@@ -1,7 +1,7 @@
-"""Use any of several API servers: go on with the next when one does not answer.
+"""Failover between several API servers: switches to the next server when one does not respond.
 
-Reads are repeated there, and a watch goes on after the last event that it delivered. A write is repeated only if it was
-certainly not sent. Otherwise the caller gets Unavailable, as with a single server, and must look before it tries again.
+Reads are retried there, and a watch resumes after the last event that it delivered. A write is retried only if it was
+definitely not sent. Otherwise the caller gets Unavailable, as with a single server, and must check before it retries.
 """
 
 import time
@@ -22,11 +22,11 @@ READS = frozenset(
     | {"Moment", "History", "Changes", "Why", "Tree", "Trace", "WorkloadImages"}
 )
 STREAMS = frozenset({"Exec", "Attach", "PortForward", "WatchTables"})
-"""Streams that end with their server."""
+"""Streams that cannot be resumed on another server."""
 LOST = frozenset({"UNAVAILABLE", "CANCELLED", "INTERNAL", "UNKNOWN"})
-"""Codes of a lost connection, if no server has sent them."""
+"""Status codes that indicate a lost connection, unless a server sent them."""
 PATIENCE_S = 3.0
-"""How long to try while no server answers, seconds."""
+"""How long to retry while no server responds, in seconds."""
 PAUSE_S = 0.1
 CONNECT_S = 2.0
 """How long a server may take to accept a blocking connection before the next is tried, seconds."""
@@ -36,8 +36,8 @@ BOOKMARK = pb.WatchEvent.BOOKMARK
 class Failover:
     """Has the methods of the cluster API, and calls them on the current one of several servers.
 
-    ``stubs``: each returns the methods of one server. ``pause``: waits for some seconds; None: every server is tried
-    once, without waiting. ``look`` is called after a failure, and may append further servers to ``stubs``.
+    Each of ``stubs`` returns the methods of one server. ``pause`` sleeps for a number of seconds; if it is None, every
+    server is tried once, without waiting. ``look`` is called after a failure, and may append servers to ``stubs``.
     """
 
     def __init__(
@@ -46,7 +46,7 @@ class Failover:
         pause: Callable[[float], Any] | None,
         look: Callable[[], None] | None = None,
     ) -> None:
-        self._stubs, self._pause, self._look = stubs, pause, look
+        self._stubs, self._pause, self._reload_servers = stubs, pause, look
         self._current = 0
 
     def __getattr__(self, name: str) -> Any:
@@ -71,14 +71,14 @@ class Failover:
 
     def leave(self, server: int) -> None:
         """Use the next server from now on, unless that has happened already."""
-        if self._look is not None:
-            self._look()
+        if self._reload_servers is not None:
+            self._reload_servers()
         if server == self._current:
             self._current = (server + 1) % len(self._stubs)
 
 
 class BlockingFailover(Failover):
-    """The same with blocking calls. It connects to a server when it first uses it."""
+    """Failover with blocking calls. It connects to a server on first use."""
 
     def __init__(self, servers: Sequence[str], methods: Mapping[str, Method], tls: TLS | None) -> None:
         super().__init__([partial(self._service, server) for server in servers], None)
@@ -97,7 +97,7 @@ class BlockingFailover(Failover):
 
 
 class Attempt:
-    """One call, on one server after the other."""
+    """The state of one call that is tried on successive servers."""
 
     def __init__(self, servers: Failover, timeout_s: float | None) -> None:
         self._servers, self._timeout_s = servers, timeout_s
@@ -105,7 +105,7 @@ class Attempt:
         self.restart()
 
     def restart(self) -> None:
-        """Forget the failures so far: a server has answered."""
+        """Reset the failure count, because a server has responded."""
         self._failures, self._failed_at = 0, 0.0
 
     @property
@@ -116,12 +116,12 @@ class Attempt:
         return max(self._timeout_s - (time.monotonic() - self._began), 0.001)
 
     def stub(self) -> Any:
-        """The methods of the server to ask."""
+        """The methods of the server to call."""
         self._server = self._servers._current
         return self._servers._stubs[self._server]()
 
     async def failed(self, err: Exception, is_repeatable: bool) -> None:
-        """Choose another server. Raises ``err`` if the call must not be repeated, or no server answers."""
+        """Choose another server. Raises ``err`` if the call must not be retried, or no server responds."""
         failure = getattr(err, "failure", None) or failure_of(err)  # the first is that of an HTTP request
         if failure is None or not _is_lost(failure):
             raise err
@@ -139,7 +139,7 @@ class Attempt:
 
 
 def _is_lost(failure: CallFailed) -> bool:
-    """Whether another server may do better: this one is gone, or cannot use its store."""
+    """Whether another server may succeed, because this one is unreachable or cannot use its store."""
     if DETAILS in failure.metadata:
         return failure.code in ("UNAVAILABLE", "DEADLINE_EXCEEDED")
     return failure.code in LOST or failure.code == "DEADLINE_EXCEEDED"
@@ -155,13 +155,13 @@ class Stream:
         self._call: Any = None
 
     def cancel(self) -> None:
-        """End the call."""
+        """Cancel the call."""
         if self._call is not None:
             self._call.cancel()
 
 
 class Log(Stream):
-    """A container's log, from the first server that answers. If it is followed, it goes on at another server."""
+    """A container's log, from the first server that responds. A followed log resumes on another server."""
 
     async def __aiter__(self) -> AsyncGenerator[Any, None]:
         """The chunks. Raises what a call raises."""
@@ -184,9 +184,9 @@ class Log(Stream):
 
 
 class Duplex:
-    """A call with streams both ways: a command in a container, a forwarded connection.
+    """A bidirectional stream, such as a command in a container or a forwarded connection.
 
-    It begins at a server that answers. It ends with that server, since what has gone to a container cannot be repeated.
+    It starts on a server that responds and fails with that server, because input to a container cannot be replayed.
     """
 
     def __init__(self, servers: Failover, name: str, options: dict[str, Any]) -> None:
@@ -194,76 +194,76 @@ class Duplex:
         self._call: Any = None
 
     async def write(self, message: Any) -> None:
-        """Send a message. The first call of this or ``read`` begins the stream."""
-        await (await self._begun()).write(message)
+        """Send a message. The first call of this method or of ``read`` starts the stream."""
+        await (await self._ensure_started()).write(message)
 
     async def read(self) -> Any:
         """The next message."""
-        return await (await self._begun()).read()
+        return await (await self._ensure_started()).read()
 
     async def __aiter__(self) -> AsyncGenerator[Any, None]:
         """The messages."""
-        async for message in await self._begun():
+        async for message in await self._ensure_started():
             yield message
 
-    async def _begun(self) -> Any:
+    async def _ensure_started(self) -> Any:
         if self._call is None:
             metadata = self._options.get("metadata", ())
             await self._servers.Version(pb.VersionRequest(), timeout=PATIENCE_S, metadata=metadata)
-            # Another task may have begun the stream meanwhile.
+            # Another task may have started the stream in the meantime.
             self._call = self._call or getattr(self._servers._stubs[self._servers._current](), self._name)(
                 **self._options
             )
         return self._call
 
     def cancel(self) -> None:
-        """End the call."""
+        """Cancel the call."""
         if self._call is not None:
             self._call.cancel()
 
     def __getattr__(self, name: str) -> Any:
-        """The other attributes of grpc's call, once it has begun."""
+        """The other attributes of the gRPC call, once it has started."""
         if name.startswith("_") or self._call is None:
             raise AttributeError(name)
         return getattr(self._call, name)
 
 
 class Watch(Stream):
-    """A watch that outlives the server it began on."""
+    """A watch that resumes on another server if its server fails."""
 
     async def __aiter__(self) -> AsyncGenerator[pb.WatchEvent, None]:
         """The events, each once. Raises what a call raises."""
-        request, wanted = pb.WatchRequest(), self._wanted
-        request.CopyFrom(wanted)
-        # Objects that exist already come in no order of versions. Only the mark after them is a place to go on from.
-        has_place = wanted.resource_version not in ("", "0") and not wanted.send_initial_events
+        request, original = pb.WatchRequest(), self._wanted
+        request.CopyFrom(original)
+        # Initial events are not ordered by version, so the watch can resume only from the bookmark that follows them.
+        can_resume = original.resource_version not in ("", "0") and not original.send_initial_events
         request.allow_bookmarks = True
-        request.send_initial_events = not has_place
-        # Events since the place that have its version, too: a watch from there repeats them (see ``Reader._follow``).
-        since_place = 0
+        request.send_initial_events = not can_resume
+        # Delivered events that share the resume version. A resumed watch repeats them (see ``Reader._follow``).
+        delivered = 0
         attempt = Attempt(self._servers, self._timeout_s)
         while True:
             try:
                 self._call = attempt.stub().Watch(request, timeout=attempt.left_s, **self._options)
-                known = since_place
+                to_skip = delivered
                 async for event in self._call:
                     attempt.restart()
-                    if known:
-                        known -= 1
+                    if to_skip:
+                        to_skip -= 1
                         continue
-                    has_place = has_place or event.initial_events_end
-                    if has_place:
+                    can_resume = can_resume or event.initial_events_end
+                    if can_resume:
                         is_same = event.resource_version == request.resource_version and event.type != BOOKMARK
-                        since_place = since_place + 1 if is_same else 0
+                        delivered = delivered + 1 if is_same else 0
                         request.resource_version, request.send_initial_events = event.resource_version, False
-                    if _is_wanted(event, wanted):
+                    if _was_requested(event, original):
                         yield event
                 return
             except Exception as err:
-                await attempt.failed(err, is_repeatable=has_place)
+                await attempt.failed(err, is_repeatable=can_resume)
 
 
-def _is_wanted(event: pb.WatchEvent, wanted: pb.WatchRequest) -> bool:
+def _was_requested(event: pb.WatchEvent, request: pb.WatchRequest) -> bool:
     if event.type != BOOKMARK:
         return True
-    return wanted.send_initial_events if event.initial_events_end else wanted.allow_bookmarks
+    return request.send_initial_events if event.initial_events_end else request.allow_bookmarks

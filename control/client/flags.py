@@ -15,7 +15,7 @@ def add_client_flags(parser: argparse.ArgumentParser) -> None:
         "--server",
         default="127.0.0.1:7443",
         metavar="ADDR,...",
-        help="address of the API server (default %(default)s). Of several, with commas, any that answers is used",
+        help="address of the API server (default %(default)s), or a comma-separated list for failover",
     )
     add("--client-certificate", type=Path, metavar="FILE", help="client certificate for the API server")
     add("--client-key", type=Path, metavar="FILE", help="key of --client-certificate")
@@ -24,7 +24,7 @@ def add_client_flags(parser: argparse.ArgumentParser) -> None:
         "--apiservers-file",
         type=Path,
         metavar="FILE",
-        help="addresses of further API servers, a line each, which a kubelet with this flag keeps up to date",
+        help="file with additional API server addresses, one per line; a kubelet with this flag keeps it up to date",
     )
     add("--kubeconfig", type=Path, metavar="FILE", help="use the API server of this config's current context instead")
 
@@ -45,7 +45,7 @@ def _target(kubeconfig: Path) -> Target:
 
 
 def client_tls(args: argparse.Namespace) -> TLS | None:
-    """The TLS files that the flags or the kubeconfig name. None without, or if the kubeconfig has another login.
+    """The TLS files from the flags or the kubeconfig. None if there are none, or the kubeconfig uses other credentials.
 
     Exits with an error message when only some flags are given.
     """

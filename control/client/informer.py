@@ -1,4 +1,4 @@
-"""A live copy of the objects of one kind, from a list and a watch. It calls handlers for every change, in order."""
+"""A cache of the objects of one kind, kept current by list and watch. It calls handlers for every change, in order."""
 
 import asyncio
 import builtins
@@ -24,7 +24,7 @@ PAGE = 500
 """Objects per page of the first list."""
 
 BACKOFF_S, BACKOFF_S_MAX = 0.1, 5.0
-"""First and longest pause after a failure, seconds."""
+"""The initial and the maximum delay after a failure, in seconds."""
 
 
 class Informer(Generic[T]):
@@ -54,14 +54,14 @@ class Informer(Generic[T]):
         self._handlers: list[Handler] = []
         self._synced = asyncio.Event()
         self._logged_failure = ""
-        """The failure that was last logged. Its repetitions are only for debugging."""
+        """The failure that was last logged. Repetitions of it are logged at debug level."""
         self.resource_version = ""
 
     def add_handler(self, handler: Handler) -> None:
         """Call ``handler`` for every change from now on, and once now for every object in the copy."""
         self._handlers.append(handler)
         for obj in self._store.list():
-            self._tell(handler, None, obj)
+            self._call_handler(handler, None, obj)
 
     def add_index(self, name: str, function: IndexFunction) -> None:
         """Keep an index: ``function(obj)`` gives the values under which ``by_index`` finds an object."""
@@ -93,7 +93,7 @@ class Informer(Generic[T]):
         return self._synced.is_set()
 
     async def run(self) -> None:
-        """Follow the server until cancelled, and retry after its failures. An exception in a handler ends this."""
+        """List and watch until cancelled, and retry after server errors. An exception in a handler propagates."""
         loop, backoff_s, short_watches = asyncio.get_running_loop(), BACKOFF_S, 0
         while True:
             began = loop.time()
@@ -118,29 +118,29 @@ class Informer(Generic[T]):
 
     def _log(self, err: errors.ApiError, backoff_s: float) -> None:
         _, kind = type_name(self._cls) or ("", self._cls.__name__)
-        facts = {"kind": kind, "cause": err.message, "retry_s": backoff_s}
+        fields = {"kind": kind, "cause": err.message, "retry_s": backoff_s}
         level = logging.INFO if isinstance(err, errors.Unavailable | errors.Timeout) else logging.WARNING
-        if err.message == self._logged_failure:  # such as a missing permission, which may never come
+        if err.message == self._logged_failure:  # such as a missing permission, which may never be granted
             level = logging.DEBUG
         self._logged_failure = err.message
-        log.log(level, "informer failed, will retry", extra=facts)
+        log.log(level, "informer failed, will retry", extra=fields)
 
     async def _list(self) -> None:
         page = await self._client.list(self._cls, limit=PAGE, **self._scope)
-        listed = {meta.key(obj): obj for obj in page.items}
+        objects = {meta.key(obj): obj for obj in page.items}
         version = page.resource_version
         while page.continue_token:
             page = await self._client.list(self._cls, limit=PAGE, continue_token=page.continue_token, **self._scope)
-            listed.update((meta.key(obj), obj) for obj in page.items)
-        self._replace(listed)
+            objects.update((meta.key(obj), obj) for obj in page.items)
+        self._replace(objects)
         self.resource_version = version
         self._synced.set()
 
-    def _replace(self, listed: dict[str, T]) -> None:
-        for key in sorted(self._store.keys() - set(listed)):
+    def _replace(self, objects: dict[str, T]) -> None:
+        for key in sorted(self._store.keys() - set(objects)):
             self._notify(self._store.remove(key), None)
-        for key in sorted(listed):
-            self._put(listed[key])
+        for key in sorted(objects):
+            self._put(objects[key])
 
     async def _watch(self) -> None:
         events = self._client.watch(self._cls, resource_version=self.resource_version, **self._scope)
@@ -162,9 +162,9 @@ class Informer(Generic[T]):
 
     def _notify(self, old: T | None, new: T | None) -> None:
         for handler in self._handlers:
-            self._tell(handler, old, new)
+            self._call_handler(handler, old, new)
 
-    def _tell(self, handler: Handler, old: T | None, new: T | None) -> None:
+    def _call_handler(self, handler: Handler, old: T | None, new: T | None) -> None:
         handler(old, new)
 
 

@@ -1,4 +1,4 @@
-"""The part of the client for questions about the past and the reasons of a cluster (protos/knarr/insight.proto)."""
+"""The client methods for history, explanations and traces (protos/knarr/insight.proto)."""
 
 from typing import TYPE_CHECKING, Any
 
@@ -10,11 +10,11 @@ if TYPE_CHECKING:
 
     from protos.knarr import insight_pb2 as pb
 
-ONLY_HERE = "this cluster's API server cannot answer that: only knarr's own keeps the reasons and the history for it"
+ONLY_HERE = "this cluster's API server does not support that: only knarr's own provides explanations and history"
 
 
 class Insight(Calls):
-    """Only knarr's apiserver answers these calls. For others they raise NotImplementedYet."""
+    """Only knarr's apiserver implements these calls. With other servers they raise NotImplementedYet."""
 
     async def _ask(self, name: str, request: "Message") -> Any:
         method = getattr(self._stub, name, None)
@@ -23,23 +23,23 @@ class Insight(Calls):
         return await self._call(method, request)
 
     async def moment(self, request: "pb.MomentRequest") -> "pb.Moment":
-        """The version that the store had at a moment. Raises Expired if it no longer has it."""
+        """The store's version at a point in time. Raises Expired if it has been compacted."""
         return await self._ask("Moment", request)
 
     async def history(self, request: "pb.HistoryRequest") -> "pb.HistoryResponse":
-        """The versions of an object, also of one that is gone. Raises NotFound if there never was one."""
+        """The versions of an object, which may have been deleted. Raises NotFound if it never existed."""
         return await self._ask("History", request)
 
     async def changes(self, request: "pb.ChangesRequest") -> "pb.ChangesResponse":
-        """The last writes of all objects."""
+        """The most recent writes to all objects."""
         return await self._ask("Changes", request)
 
     async def why(self, request: "pb.WhyRequest") -> "pb.WhyResponse":
-        """Why an object is as it is, or why a user may not do something."""
+        """Explain the state of an object, or why a user is not authorized for an action."""
         return await self._ask("Why", request)
 
     async def tree(self, request: "pb.TreeRequest") -> "pb.TreeResponse":
-        """The objects that an object owns or leads to."""
+        """The objects that an object owns or routes to."""
         return await self._ask("Tree", request)
 
     async def trace(self, request: "pb.TraceRequest") -> "pb.TraceResponse":

@@ -1,4 +1,4 @@
-"""Informers that start when somebody needs them: few clusters have their objects, and each costs a watch."""
+"""Informers that start on first use, because few clusters have their objects and each informer costs a watch."""
 
 import asyncio
 from typing import Any
@@ -7,14 +7,14 @@ from control.client.informer import Informer
 
 
 class Lazy:
-    """Starts some informers together."""
+    """Starts a group of informers together."""
 
     def __init__(self, *informers: Informer[Any]) -> None:
         self._informers = informers
         self._is_running = False
 
     async def ready(self, tasks: asyncio.TaskGroup) -> None:
-        """Start the informers if they do not run, and wait until they have their first lists."""
+        """Start the informers if they are not running, and wait until they have synced."""
         if not self._is_running:
             self._is_running = True
             for informer in self._informers:

@@ -1,4 +1,4 @@
-"""Objects, pages of lists and changes, as the client's methods return them, and as requests and answers carry them."""
+"""Converts between protobuf requests and responses, and the objects, pages and watch events of the client."""
 
 from dataclasses import dataclass, field
 from typing import Generic, TypeVar
@@ -21,7 +21,7 @@ PROPAGATION = {
 
 @dataclass
 class Page(Generic[T]):
-    """One page of a list. Watch from ``resource_version``; ``continue_token`` asks for the next page."""
+    """One page of a list. Watch from ``resource_version``; pass ``continue_token`` to get the next page."""
 
     items: list[T]
     resource_version: str
@@ -33,7 +33,7 @@ class Page(Generic[T]):
 class WatchEvent(Generic[T]):
     """One change. ``type``: ADDED, MODIFIED, DELETED, or BOOKMARK (no object, everything up to the version was sent).
 
-    ``initial_events_end`` marks the bookmark after the existing objects, when those were asked for.
+    ``initial_events_end`` marks the bookmark after the existing objects, if those were requested.
     """
 
     type: str
@@ -51,25 +51,25 @@ def type_of(cls: type[Message]) -> pb.TypeRef:
 
 
 def pack(obj: Message) -> AnyMessage:
-    """An object as requests carry it."""
+    """Pack an object for a request."""
     return AnyMessage(
         type_url=f"type.googleapis.com/{obj.DESCRIPTOR.full_name}", value=obj.SerializeToString(deterministic=True)
     )
 
 
 def unpack(cls: type[T], packed: AnyMessage) -> T:
-    """An object of an answer."""
+    """Unpack an object from a response."""
     return cls.FromString(packed.value)
 
 
-def page_of(cls: type[T], answer: pb.ListResponse) -> Page[T]:
-    """The answer to a list."""
-    items = [unpack(cls, item) for item in answer.items]
-    return Page(items, answer.resource_version, answer.continue_token, answer.remaining_item_count)
+def page_of(cls: type[T], response: pb.ListResponse) -> Page[T]:
+    """Convert a list response to a Page."""
+    items = [unpack(cls, item) for item in response.items]
+    return Page(items, response.resource_version, response.continue_token, response.remaining_item_count)
 
 
 def event_of(cls: type[T], event: pb.WatchEvent) -> WatchEvent[T]:
-    """A change, as a watch tells it."""
+    """Convert a protobuf watch event to a WatchEvent."""
     name = pb.WatchEvent.Type.Name(event.type)
     return WatchEvent(name, unpack(cls, event.object), event.resource_version, event.initial_events_end)
 

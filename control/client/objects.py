@@ -14,7 +14,7 @@ from protos.knarr import cluster_pb2 as pb
 T = TypeVar("T", bound=Message)
 
 TIMEOUT_S = 30.0
-"""How long a unary call may take, seconds."""
+"""The timeout of a unary call, in seconds."""
 
 PATCH_TYPES = {
     "json": pb.PatchRequest.JSON,
@@ -32,8 +32,8 @@ class Objects(Calls):
     async def get(self, cls: type[T], name: str, namespace: str = "") -> T:
         """One object. Raises NotFound."""
         request = pb.GetRequest(type=type_of(cls), namespace=namespace, name=name)
-        answer = await self._call(self._stub.Get, request)
-        return unpack(cls, answer.object)
+        response = await self._call(self._stub.Get, request)
+        return unpack(cls, response.object)
 
     async def list(
         self,
@@ -60,8 +60,8 @@ class Objects(Calls):
             resource_version=resource_version,
             resource_version_match=resource_version_match,
         )
-        answer = await self._call(self._stub.List, request)
-        return page_of(cls, answer)
+        response = await self._call(self._stub.List, request)
+        return page_of(cls, response)
 
     async def watch(
         self,
@@ -76,7 +76,7 @@ class Objects(Calls):
     ) -> AsyncGenerator[WatchEvent[T], None]:
         """Changes after ``resource_version``; without one, every existing object first. Ends when the server ends it.
 
-        To stop early, use ``contextlib.aclosing``, which ends the call at once. Raises Expired: list again.
+        To stop early, use ``contextlib.aclosing``, which cancels the call. After Expired, the caller must list again.
         """
         request = pb.WatchRequest(
             type=type_of(cls),
@@ -88,7 +88,7 @@ class Objects(Calls):
             send_initial_events=send_initial_events,
             timeout_seconds=timeout_seconds,
         )
-        limit_s = timeout_seconds + TIMEOUT_S if timeout_seconds else None  # in case the server cannot end it
+        limit_s = timeout_seconds + TIMEOUT_S if timeout_seconds else None  # in case the server fails to close it
         async for event in self._stream(self._stub.Watch(request, timeout=limit_s, metadata=self._metadata)):
             yield event_of(cls, event)
 
@@ -110,7 +110,7 @@ class Objects(Calls):
         return await self._update(obj, "status", dry_run)
 
     async def update_approval(self, obj: T, dry_run: bool = False) -> T:
-        """Approve or deny a request for a certificate, by its conditions. Raises Conflict like ``update``."""
+        """Approve or deny a CertificateSigningRequest through its conditions. Raises Conflict like ``update``."""
         return await self._update(obj, "approval", dry_run)
 
     async def _update(self, obj: T, subresource: str, dry_run: bool) -> T:
@@ -146,8 +146,8 @@ class Objects(Calls):
             field_manager=field_manager or self._field_manager,
             force=force,
         )
-        answer = await self._call(self._stub.Patch, request)
-        return unpack(Scale if subresource == "scale" else cls, answer.object)  # type: ignore[return-value]
+        response = await self._call(self._stub.Patch, request)
+        return unpack(Scale if subresource == "scale" else cls, response.object)  # type: ignore[return-value]
 
     async def delete(
         self,
@@ -182,5 +182,5 @@ class Objects(Calls):
             field_selector=field_selector,
             options=delete_options(grace_period_seconds, propagation),
         )
-        answer = await self._call(self._stub.DeleteCollection, request)
-        return page_of(cls, answer)
+        response = await self._call(self._stub.DeleteCollection, request)
+        return page_of(cls, response)

@@ -15,14 +15,14 @@ T = TypeVar("T", bound=Message)
 
 
 class SharedInformer(Informer[T]):
-    """Logs the exception when a handler fails, interrupts a handler that does not end, and goes on."""
+    """Logs the exception when a handler fails, interrupts a handler that does not return, and continues."""
 
-    def _tell(self, handler: Handler, old: Any | None, new: Any | None) -> None:
+    def _call_handler(self, handler: Handler, old: Any | None, new: Any | None) -> None:
         try:
             with Turn():
                 handler(old, new)
         except Exception:  # any exception: a failure in one controller must not stop the others
             name = getattr(handler, "__qualname__", repr(handler))
-            seen = new if new is not None else old
-            facts = {"kind": type(seen).__name__, "object": meta.key(seen), "handler": name}
-            log.exception("informer handler failed", extra=facts)
+            obj = new if new is not None else old
+            fields = {"kind": type(obj).__name__, "object": meta.key(obj), "handler": name}
+            log.exception("informer handler failed", extra=fields)

@@ -1,4 +1,4 @@
-"""The part of the client for what objects can do besides being stored: scale, run commands, tell their logs."""
+"""The client methods for subresources, such as scale, binding, eviction, log and exec."""
 
 from collections.abc import AsyncGenerator
 from typing import TYPE_CHECKING, Any
@@ -21,7 +21,7 @@ class Subresources(Calls):
     """Workloads, pods and service accounts."""
 
     async def get_scale(self, cls: type[Message], name: str, namespace: str = "") -> Scale:
-        """The wanted and the current number of replicas of a workload."""
+        """The desired and the current number of replicas of a workload."""
         request = pb.GetRequest(type=type_of(cls), namespace=namespace, name=name, subresource="scale")
         return unpack(Scale, (await self._call(self._stub.Get, request)).object)
 
@@ -39,11 +39,11 @@ class Subresources(Calls):
     async def bind(self, namespace: str, pod: str, node: str, uid: str = "", with_event: bool = False) -> bool:
         """Assign a pod to a node. Raises Conflict when the pod already has a node, or its uid is not ``uid``.
 
-        ``with_event`` asks the server to store the event Scheduled, too. Returns whether it did.
+        With ``with_event``, the server also stores the Scheduled event. Returns whether it did.
         """
         request = pb.BindRequest(namespace=namespace, pod=pod, uid=uid, node=node, with_event=with_event)
-        answer: pb.BindResponse = await self._call(self._stub.Bind, request)
-        return answer.has_event
+        response: pb.BindResponse = await self._call(self._stub.Bind, request)
+        return response.has_event
 
     async def evict(self, namespace: str, pod: str, grace_period_seconds: int | None = None) -> None:
         """Delete a pod if its disruption budgets allow it. Raises TooManyRequests if they do not allow it now."""
@@ -55,11 +55,11 @@ class Subresources(Calls):
 
         Raises NotFound, Invalid.
         """
-        asked = pb.CreateTokenRequest(namespace=namespace, service_account=account, request=pack(request))
-        return unpack(type(request), (await self._call(self._stub.CreateToken, asked)).object)
+        message = pb.CreateTokenRequest(namespace=namespace, service_account=account, request=pack(request))
+        return unpack(type(request), (await self._call(self._stub.CreateToken, message)).object)
 
     async def log(self, request: LogRequest) -> AsyncGenerator[LogChunk, None]:
-        """A container's log, in chunks as they come (``chunk.data``)."""
+        """Stream a container's log in chunks (``chunk.data``)."""
         async for chunk in self._stream(self._stub.Log(request, metadata=self._metadata)):
             yield chunk
 

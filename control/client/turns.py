@@ -2,8 +2,8 @@
 
 A coroutine returns control to the event loop only where it awaits, so an endless loop in it would stop everything in
 the process. ``Steps`` awaits a coroutine and measures how long it blocks the event loop. If a step (the code between
-two awaits) uses too much processor time, ``Steps`` interrupts it by raising ``HeldLoop`` in the running code. ``Turn``
-does the same for a plain call.
+two awaits) uses too much CPU time, ``Steps`` interrupts it by raising ``HeldLoop`` in the running code. ``Turn`` does
+the same for a plain call.
 """
 
 import atexit
@@ -17,21 +17,21 @@ from typing import Any, Generic, TypeVar
 R = TypeVar("R")
 
 STEP_CPU_S = 2.0
-"""The most processor time of a step, seconds. Normal steps take milliseconds; a leader has 10 s to renew its lease."""
+"""The CPU time limit of a step, in seconds. Normal steps take milliseconds; a leader has 10 s to renew its lease."""
 
 TICKS = 4
-"""The number of timer signals after which a step is interrupted. The timer counts only processor time of the process,
-so an idle process gets no signals."""
+"""The number of timer signals after which a step is interrupted. The timer counts only the CPU time of the process, so
+an idle process gets no signals."""
 
 
 class HeldLoop(Exception):
-    """A step used too much processor time and was interrupted."""
+    """A step used too much CPU time and was interrupted."""
 
     def __init__(self) -> None:
-        super().__init__(f"it computed for {STEP_CPU_S:g} s without a pause, and was stopped for the others' sake")
+        super().__init__(f"it blocked the event loop for {STEP_CPU_S:g} s of CPU time, and was interrupted")
 
 
-class _Watch:
+class _Watchdog:
     """The only timer of this process. ``ticks`` counts the signals since the current turn began; None between turns."""
 
     def __init__(self) -> None:
@@ -58,11 +58,11 @@ class _Watch:
             raise HeldLoop
 
 
-_watch = _Watch()
+_watch = _Watchdog()
 
 
 class Turn:
-    """``with Turn():`` limits the processor time of its block, which must not await. Raises HeldLoop in the block.
+    """``with Turn():`` limits the CPU time of its block, which must not await. Raises HeldLoop in the block.
 
     Python handles signals in the main thread only, so there is no limit in other threads.
     """

@@ -39,16 +39,16 @@ class ApiErrors:
 def to_api_error(failure: CallFailed, server: str) -> errors.ApiError:
     """The ApiError of a failed call to ``server``."""
     sent = failure.metadata.get(DETAILS)
-    if isinstance(sent, bytes) and (status := _unpacked(sent)) is not None:
+    if isinstance(sent, bytes) and (status := _unpack_status(sent)) is not None:
         return status
     if failure.code == "UNAVAILABLE":
         return errors.Unavailable(f"the apiserver at {server} cannot be reached: {failure.details}")
     if failure.code == "DEADLINE_EXCEEDED":
-        return errors.Timeout(f"the apiserver at {server} did not answer in time; a write may have happened")
+        return errors.Timeout(f"the apiserver at {server} did not respond in time; a write may have happened")
     return BY_CODE.get(failure.code, errors.InternalError)(failure.details or failure.code)
 
 
-def _unpacked(value: bytes) -> errors.ApiError | None:
+def _unpack_status(value: bytes) -> errors.ApiError | None:
     from google.protobuf.message import DecodeError  # imported here: most commands never need it
     from google.rpc.status_pb2 import Status as RpcStatus
 

@@ -2,10 +2,10 @@
 
 - Keys are processed in order of arrival, and a key that is added twice is processed once.
 - Only one worker at a time processes a key. A key that is added meanwhile is processed again afterwards.
-- Other tasks on the event loop can run between two keys, and a key that is added again and again has to wait
+- Other tasks on the event loop can run between two keys, and a key that is added repeatedly is rate limited
   (``pace.py``).
 
-Source: client-go util/workqueue. *dirty* keys must be processed, *processing* keys are with a worker.
+Source: client-go util/workqueue. *dirty* keys must be processed, *processing* keys are held by a worker.
 """
 
 import asyncio
@@ -15,7 +15,7 @@ from collections import deque
 from control.client.pace import Pace
 
 BASE_DELAY_S, MAX_DELAY_S = 0.005, 60.0
-"""Delay after a key's first failure, and the longest, seconds; it doubles per failure."""
+"""The delay after a key's first failure, and the maximum delay, in seconds. The delay doubles with each failure."""
 
 
 class WorkQueue:
@@ -46,7 +46,7 @@ class WorkQueue:
             self._push(key)
 
     def add_after(self, key: str, delay_s: float) -> None:
-        """Add ``key`` after a delay in seconds; of several delays the earliest counts."""
+        """Add ``key`` after a delay in seconds. If it is already delayed, the earlier time applies."""
         if delay_s <= 0:
             self.add(key)
             return
@@ -92,9 +92,9 @@ class WorkQueue:
         return key
 
     def done(self, key: str, held_s: float = 0.0) -> None:
-        """End the processing of ``key``. If it was added meanwhile, it is queued again.
+        """Mark ``key`` as processed. If it was added in the meantime, it is queued again.
 
-        ``held_s`` is how long the work has blocked the event loop, in seconds. The more, the longer the key must wait.
+        ``held_s`` is how long the work blocked the event loop, in seconds. A larger value delays the key for longer.
         """
         self._pace.worked(key, held_s, time.monotonic())
         self._processing.discard(key)

@@ -171,7 +171,7 @@ def _explain_no_pods(service: core.Service, world: World) -> pb.WhyResponse:
     for similar in get_close_matches(_text(selector), sorted(existing - {""}), 1, SIMILARITY):
         steps.insert(0, (f"ctl set selector {named(service)}{flag} {similar}", "select the pods with similar labels"))
     text = f"{name} has no endpoints: no pod has the label{'s' * (len(selector) > 1)} {_text(selector)}."
-    near = dict.fromkeys(each for pod in pods if (each := _describe_near_match(service, pod)))
+    near = dict.fromkeys(hint for pod in pods if (hint := _describe_near_match(service, pod)))
     return answer(service, text, list(near)[:5], steps)
 
 

@@ -1,5 +1,5 @@
-"""The API of any Kubernetes cluster, over HTTP.
+"""A client for the HTTP API of any Kubernetes cluster.
 
-``cluster.py`` has the methods of our gRPC API, so that ``Client`` needs not know which of both it uses. ``login.py``
-reads the credentials of a kubeconfig. ``blocking.py`` and ``looped.py`` send the requests, for ``Client``'s two modes.
+``cluster.py`` implements the methods of knarr's gRPC API, so ``Client`` works the same with both. ``login.py`` reads
+the credentials from a kubeconfig. ``blocking.py`` and ``looped.py`` are the transports for the two modes of ``Client``.
 """

@@ -1,4 +1,4 @@
-"""Sends HTTP requests that block the thread, for short commands without an event loop."""
+"""A blocking HTTP transport, for short commands without an event loop."""
 
 import time
 from collections.abc import AsyncGenerator
@@ -13,40 +13,40 @@ from control.client.http.proxy import Proxy, proxy_for, route
 
 
 class Blocking:
-    """Sends requests over a connection of their own. ``connect_s``: how long to wait for it; None: as for answers."""
+    """Opens a connection per request. ``connect_s`` is the connect timeout; if None, the request timeout applies."""
 
     def __init__(self, login: Login, connect_s: float | None = None) -> None:
         self._credentials, self.server, self._connect_s = Credentials(login), login.server, connect_s
 
     async def ask(self, call: Call, timeout_s: float | None) -> Reply:
         """Send a request and return the whole response. Raises ApiError."""
-        connection, answer = self.send(call, timeout_s)
+        connection, response = self.send(call, timeout_s)
         try:
-            body = answer.read()
+            body = response.read()
         except (OSError, HTTPException) as err:
             raise lost(self.server, err) from err
         finally:
             connection.close()
-        headers = answer.headers
-        warnings, again = headers.get_all("Warning", []), headers.get("Retry-After", "")
-        return Reply(answer.status, headers.get("Content-Type", ""), body, warnings, again)
+        headers = response.headers
+        warnings, retry_after = headers.get_all("Warning", []), headers.get("Retry-After", "")
+        return Reply(response.status, headers.get("Content-Type", ""), body, warnings, retry_after)
 
     async def pause(self, time_s: float) -> None:
-        """Let time pass."""
+        """Sleep for ``time_s`` seconds."""
         time.sleep(time_s)  # noqa: ASYNC251 - there is no event loop
 
     def stream(self, call: Call, timeout_s: float | None) -> "Body":
-        """Send a request and return its response, to be read as it comes."""
+        """Send a request and return its response as a stream."""
         return Body(self, call, timeout_s)
 
     async def aclose(self) -> None:
-        """Nothing stays open."""
+        """Do nothing: no connections are kept open."""
 
     def send(self, call: Call, timeout_s: float | None, is_first: bool = True) -> tuple[HTTPConnection, HTTPResponse]:
-        """Send a request and return the connection, and the response once its headers are there. Raises ApiError."""
+        """Send a request. Returns the connection and the response once the headers have arrived. Raises ApiError."""
         proxy = proxy_for(self._credentials.login)
         try:
-            given = {"User-Agent": "knarr", **self._credentials.headers()}
+            headers = {"User-Agent": "knarr", **self._credentials.headers()}
             context = self._credentials.context() if self.server.startswith("https:") else None
         except OSError as err:
             raise lost(self.server, err) from err
@@ -56,16 +56,16 @@ class Blocking:
             raise lost(route(self.server, proxy), err, is_unsent=True) from err
         try:
             connection.putrequest(call.method, urlsplit(self.server).path + call.target, skip_accept_encoding=True)
-            for name, value in (*call.headers, *given.items(), ("Content-Length", str(len(call.body)))):
+            for name, value in (*call.headers, *headers.items(), ("Content-Length", str(len(call.body)))):
                 connection.putheader(name, value)
             connection.endheaders(call.body)
-            answer = connection.getresponse()
+            response = connection.getresponse()
         except (OSError, HTTPException) as err:
             raise lost(self.server, err) from err
-        if answer.status == 401 and is_first and self._credentials.forget():
+        if response.status == 401 and is_first and self._credentials.forget():
             connection.close()
             return self.send(call, timeout_s, is_first=False)
-        return connection, answer
+        return connection, response
 
     def _connect(self, context: SSLContext | None, proxy: Proxy | None, timeout_s: float | None) -> HTTPConnection:
         address = urlsplit(self.server)
@@ -84,7 +84,7 @@ class Blocking:
 
 
 def _tunnel(proxy: Proxy, host: str, port: int, context: SSLContext | None, timeout_s: float | None) -> Any:
-    """A socket that leads through the proxy to the server. Raises OSError."""
+    """Connect to the server through the proxy and return the socket. Raises OSError."""
     from python_socks import ProxyError
     from python_socks.sync import v2
 
@@ -95,24 +95,24 @@ def _tunnel(proxy: Proxy, host: str, port: int, context: SSLContext | None, time
 
 
 class Body:
-    """A response that is read as it comes."""
+    """A streamed response body."""
 
-    def __init__(self, carrier: Blocking, call: Call, timeout_s: float | None) -> None:
-        self._carrier, self._call, self._timeout_s = carrier, call, timeout_s
+    def __init__(self, transport: Blocking, call: Call, timeout_s: float | None) -> None:
+        self._transport, self._call, self._timeout_s = transport, call, timeout_s
         self._connection: HTTPConnection | None = None
 
     async def chunks(self) -> AsyncGenerator[bytes, None]:
         """Yield the bytes. Raises ApiError."""
-        self._connection, answer = self._carrier.send(self._call, self._timeout_s)
+        self._connection, response = self._transport.send(self._call, self._timeout_s)
         try:
-            if answer.status >= 400:
-                raise Reply(answer.status, answer.headers.get("Content-Type", ""), answer.read()).error()
-            while chunk := answer.read1(CHUNK_BYTES):
+            if response.status >= 400:
+                raise Reply(response.status, response.headers.get("Content-Type", ""), response.read()).error()
+            while chunk := response.read1(CHUNK_BYTES):
                 yield chunk
         except (OSError, HTTPException) as err:
-            raise lost(self._carrier.server, err) from err
+            raise lost(self._transport.server, err) from err
 
     def cancel(self) -> None:
-        """End the response."""
+        """Close the response."""
         if self._connection is not None:
             self._connection.close()

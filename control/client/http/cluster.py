@@ -1,7 +1,7 @@
 """The methods of the cluster API (``protos/knarr/cluster.proto``) for clusters that only have Kubernetes' HTTP API.
 
-Objects travel as protobuf, so that fields of newer Kubernetes versions survive a read and a write; custom objects and
-watches as JSON, because that is all that servers offer for them.
+Objects are encoded as protobuf, so that fields of newer Kubernetes versions survive a read and a write. Custom objects
+and watches use JSON, because servers offer nothing else for them.
 """
 
 import json
@@ -52,18 +52,18 @@ PROPAGATION = {
 INITIAL_END = "k8s.io/initial-events-end"
 PODS, ACCOUNTS, DEFINITIONS = by_name("pods"), by_name("serviceaccounts"), by_name("customresourcedefinitions")
 REPEATS = 10
-"""How often a request is repeated when the server asks for it, as by Kubernetes' own clients."""
+"""The maximum number of retries when the server sends Retry-After, as in client-go."""
 SHORT_WATCH_S = 1.0
-"""A watch that ends sooner was probably cut by a gateway, seconds."""
+"""A watch that ends sooner was probably closed by a gateway, in seconds."""
 PAUSE_S, PAUSE_S_MAX = 0.1, 5.0
-"""The first and the longest pause after such a watch, seconds."""
+"""The initial and the maximum delay after such a watch, in seconds."""
 
 
 class HttpCluster:
-    """Has the methods of a gRPC stub of the cluster API. All raise ApiError."""
+    """Implements the methods of the cluster API's gRPC stub. All of them raise ApiError."""
 
-    def __init__(self, carrier: "Blocking | Looped") -> None:
-        self._carrier = carrier
+    def __init__(self, transport: "Blocking | Looped") -> None:
+        self._transport = transport
         self._pause_s = PAUSE_S
 
     # -- reading -------------------------------------------------------------------------------------------------
@@ -72,7 +72,7 @@ class HttpCluster:
         """Read an object or its Scale."""
         kind = _kind(request.type)
         path = single(kind, request.namespace, request.name, request.subresource)
-        reply = await self._ask(Call("GET", path, accept=_accepted(kind), metadata=metadata), timeout)
+        reply = await self._request(Call("GET", path, accept=_accept_header(kind), metadata=metadata), timeout)
         return _object(reply, Scale if request.subresource == "scale" else kind.message)
 
     async def List(
@@ -80,7 +80,7 @@ class HttpCluster:
     ) -> pb.ListResponse:
         """List the objects of a kind."""
         kind = _kind(request.type)
-        query = _given(
+        query = _non_empty(
             labelSelector=request.label_selector,
             fieldSelector=request.field_selector,
             limit=str(request.limit or ""),
@@ -88,15 +88,15 @@ class HttpCluster:
             resourceVersion=request.resource_version,
             resourceVersionMatch=request.resource_version_match,
         )
-        call = Call("GET", collection(kind, request.namespace), query, accept=_accepted(kind), metadata=metadata)
-        return _list(await self._ask(call, timeout), kind)
+        call = Call("GET", collection(kind, request.namespace), query, accept=_accept_header(kind), metadata=metadata)
+        return _list(await self._request(call, timeout), kind)
 
     def Watch(self, request: pb.WatchRequest, timeout: float | None = None, metadata: Metadata = ()) -> "Streamed":
         """Stream changes."""
         kind = _kind(request.type)
-        # With bookmarks, but no version, Kubernetes sends existing objects in a way that not every etcd allows it.
+        # With bookmarks but no version, Kubernetes sends existing objects in a way that not every etcd supports.
         bookmarks = request.send_initial_events or (request.allow_bookmarks and request.resource_version)
-        query = _given(
+        query = _non_empty(
             watch="true",
             labelSelector=request.label_selector,
             fieldSelector=request.field_selector,
@@ -106,16 +106,18 @@ class HttpCluster:
             resourceVersionMatch="NotOlderThan" if request.send_initial_events else "",
             timeoutSeconds=str(request.timeout_seconds or ""),
         )
-        body = self._carrier.stream(Call("GET", collection(kind, request.namespace), query, metadata=metadata), timeout)
-        return Streamed(body, self._paced(_events(body, kind)))
+        body = self._transport.stream(
+            Call("GET", collection(kind, request.namespace), query, metadata=metadata), timeout
+        )
+        return Streamed(body, self._with_backoff(_events(body, kind)))
 
-    async def _paced(self, events: AsyncIterator[pb.WatchEvent]) -> AsyncIterator[pb.WatchEvent]:
-        """The events of a watch, and a pause if it ends at once. Callers start the next watch without one."""
+    async def _with_backoff(self, events: AsyncIterator[pb.WatchEvent]) -> AsyncIterator[pb.WatchEvent]:
+        """Yield the events of a watch, then back off if it ended immediately. Callers restart without a delay."""
         began = time.monotonic()
         async for event in events:
             yield event
         if time.monotonic() - began < SHORT_WATCH_S:
-            await self._carrier.pause(self._pause_s)
+            await self._transport.pause(self._pause_s)
             self._pause_s = min(2 * self._pause_s, PAUSE_S_MAX)
         else:
             self._pause_s = PAUSE_S
@@ -128,7 +130,9 @@ class HttpCluster:
         """Store a new object."""
         obj = _unpack(request.object)
         path = collection(KNOWN.by_message(obj), obj.metadata.namespace or request.namespace or "default")
-        return _object(await self._ask(_write("POST", path, obj, _how(request), metadata), timeout), type(obj))
+        return _object(
+            await self._request(_write("POST", path, obj, _write_options(request), metadata), timeout), type(obj)
+        )
 
     async def Update(
         self, request: pb.UpdateRequest, timeout: float | None = None, metadata: Metadata = ()
@@ -137,82 +141,92 @@ class HttpCluster:
         obj = _unpack(request.object)
         kind = _kind(request.type) if request.subresource == "scale" else KNOWN.by_message(obj)
         path = single(kind, obj.metadata.namespace, obj.metadata.name, request.subresource)
-        return _object(await self._ask(_write("PUT", path, obj, _how(request), metadata), timeout), type(obj))
+        return _object(
+            await self._request(_write("PUT", path, obj, _write_options(request), metadata), timeout), type(obj)
+        )
 
     async def Patch(self, request: pb.PatchRequest, timeout: float | None = None, metadata: Metadata = ()) -> pb.Object:
         """Change part of an object."""
         kind = _kind(request.type)
         if request.patch_type not in PATCH_TYPES:
             raise errors.BadRequest("patch_type is required")
-        query = [*_how(request), ("fieldValidation", "Strict")]
+        query = [*_write_options(request), ("fieldValidation", "Strict")]
         if request.patch_type == pb.PatchRequest.APPLY:
-            query = [*query, *_given(force="true" if request.force else "")]
+            query = [*query, *_non_empty(force="true" if request.force else "")]
             query += [] if request.field_manager else [("fieldManager", MANAGER)]
         path = single(kind, request.namespace, request.name, request.subresource)
         form = PATCH_TYPES[request.patch_type]
-        reply = await self._ask(Call("PATCH", path, query, request.patch, form, _accepted(kind), metadata), timeout)
+        reply = await self._request(
+            Call("PATCH", path, query, request.patch, form, _accept_header(kind), metadata), timeout
+        )
         return _object(reply, Scale if request.subresource == "scale" else kind.message)
 
     async def Delete(
         self, request: pb.DeleteRequest, timeout: float | None = None, metadata: Metadata = ()
     ) -> pb.DeleteResponse:
-        """Delete an object. A server answers with the object, or with a Status that names it."""
+        """Delete an object. The server responds with the object, or with a Status that identifies it."""
         kind = _kind(request.type)
         path, body = single(kind, request.namespace, request.name), _options(request.options, kind)
-        reply = await self._ask(Call("DELETE", path, (), body, accept=_accepted(kind), metadata=metadata), timeout)
+        reply = await self._request(
+            Call("DELETE", path, (), body, accept=_accept_header(kind), metadata=metadata), timeout
+        )
         if not reply.is_status():
             return pb.DeleteResponse(object=pack(reply.message(kind.message)), warnings=reply.texts())
-        gone = kind.message()
-        gone.metadata.name, gone.metadata.namespace = request.name, request.namespace
-        gone.metadata.uid = reply.message(Status).details.uid
-        return pb.DeleteResponse(object=pack(gone), gone=True, warnings=reply.texts())
+        deleted = kind.message()
+        deleted.metadata.name, deleted.metadata.namespace = request.name, request.namespace
+        deleted.metadata.uid = reply.message(Status).details.uid
+        return pb.DeleteResponse(object=pack(deleted), gone=True, warnings=reply.texts())
 
     async def DeleteCollection(
         self, request: pb.DeleteCollectionRequest, timeout: float | None = None, metadata: Metadata = ()
     ) -> pb.ListResponse:
         """Delete the selected objects."""
         kind = _kind(request.type)
-        query = _given(labelSelector=request.label_selector, fieldSelector=request.field_selector)
+        query = _non_empty(labelSelector=request.label_selector, fieldSelector=request.field_selector)
         path, body = collection(kind, request.namespace), _options(request.options, kind)
-        reply = await self._ask(Call("DELETE", path, query, body, accept=_accepted(kind), metadata=metadata), timeout)
+        reply = await self._request(
+            Call("DELETE", path, query, body, accept=_accept_header(kind), metadata=metadata), timeout
+        )
         return pb.ListResponse(warnings=reply.texts()) if reply.is_status() else _list(reply, kind)
 
     async def Bind(
         self, request: pb.BindRequest, timeout: float | None = None, metadata: Metadata = ()
     ) -> pb.BindResponse:
         """Assign a pod to a node."""
-        named = _given(name=request.pod, namespace=request.namespace, uid=request.uid)
+        identity = _non_empty(name=request.pod, namespace=request.namespace, uid=request.uid)
         target = {"apiVersion": "v1", "kind": "Node", "name": request.node}
-        body = {"apiVersion": "v1", "kind": "Binding", "metadata": dict(named), "target": target}
+        body = {"apiVersion": "v1", "kind": "Binding", "metadata": dict(identity), "target": target}
         path = single(PODS, request.namespace, request.pod, "binding")
-        await self._ask(Call("POST", path, (), _dumped(body), metadata=metadata), timeout)
+        await self._request(Call("POST", path, (), _encode_json(body), metadata=metadata), timeout)
         return pb.BindResponse()
 
     async def Evict(
         self, request: pb.EvictRequest, timeout: float | None = None, metadata: Metadata = ()
     ) -> pb.EvictResponse:
         """Delete a pod if its disruption budgets allow it. If not, the caller decides whether to wait."""
-        named = {"name": request.pod, "namespace": request.namespace}
+        identity = {"name": request.pod, "namespace": request.namespace}
         options = json.loads(_options(request.options))
-        body = {"apiVersion": "policy/v1", "kind": "Eviction", "metadata": named, "deleteOptions": options}
+        body = {"apiVersion": "policy/v1", "kind": "Eviction", "metadata": identity, "deleteOptions": options}
         path = single(PODS, request.namespace, request.pod, "eviction")
-        await self._ask(Call("POST", path, (), _dumped(body), metadata=metadata), timeout, repeats=0)
+        await self._request(Call("POST", path, (), _encode_json(body), metadata=metadata), timeout, repeats=0)
         return pb.EvictResponse()
 
     async def CreateToken(
         self, request: pb.CreateTokenRequest, timeout: float | None = None, metadata: Metadata = ()
     ) -> pb.Object:
         """Create a token for a service account."""
-        asked = _unpack(request.request)
+        token_request = _unpack(request.request)
         path = single(ACCOUNTS, request.namespace, request.service_account, "token")
-        return _object(await self._ask(_write("POST", path, asked, (), metadata), timeout), type(asked))
+        return _object(
+            await self._request(_write("POST", path, token_request, (), metadata), timeout), type(token_request)
+        )
 
     # -- streams -------------------------------------------------------------------------------------------------
 
     def Log(self, request: stream.LogRequest, timeout: float | None = None, metadata: Metadata = ()) -> "Streamed":
         """Stream a container's log."""
         since = datetime.fromtimestamp(request.since_time_ns / 1e9, UTC).isoformat() if request.since_time_ns else ""
-        query = _given(
+        query = _non_empty(
             container=request.target.container,
             follow="true" if request.follow else "",
             previous="true" if request.previous else "",
@@ -223,26 +237,26 @@ class HttpCluster:
             limitBytes=str(request.limit_bytes or ""),
         )
         path = single(PODS, request.target.namespace, request.target.pod, "log")
-        body = self._carrier.stream(Call("GET", path, query, accept="*/*", metadata=metadata), timeout)
+        body = self._transport.stream(Call("GET", path, query, accept="*/*", metadata=metadata), timeout)
         return Streamed(body, _chunks(body))
 
     def Exec(self, metadata: Metadata = ()) -> Any:
         """Run a command in a container."""
         from control.client.http.streams import remote
 
-        return remote(self._carrier, "exec", metadata)
+        return remote(self._transport, "exec", metadata)
 
     def Attach(self, metadata: Metadata = ()) -> Any:
-        """Join the first process of a container."""
+        """Attach to the main process of a container."""
         from control.client.http.streams import remote
 
-        return remote(self._carrier, "attach", metadata)
+        return remote(self._transport, "attach", metadata)
 
     def PortForward(self, metadata: Metadata = ()) -> Any:
         """Forward one TCP connection."""
         from control.client.http.streams import forwarded
 
-        return forwarded(self._carrier, metadata)
+        return forwarded(self._transport, metadata)
 
     # -- the server ----------------------------------------------------------------------------------------------
 
@@ -253,60 +267,62 @@ class HttpCluster:
         resources: list[pb.Resource] = []
         for path in ("/api", "/apis"):
             accept = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList,application/json"
-            reply = await self._ask(Call("GET", path, accept=accept, metadata=metadata), timeout)
+            reply = await self._request(Call("GET", path, accept=accept, metadata=metadata), timeout)
             resources += resources_in(reply.json())
         return pb.ResourcesResponse(resources=resources)
 
     async def Definitions(
         self, request: pb.DefinitionsRequest, timeout: float | None = None, metadata: Metadata = ()
     ) -> pb.DefinitionsResponse:
-        """List the definitions of custom kinds, and make some for the kinds of the servers behind API services."""
-        call = Call("GET", collection(DEFINITIONS), accept=_accepted(DEFINITIONS), metadata=metadata)
+        """List the definitions of custom kinds, and synthesize definitions for the kinds of aggregated API servers."""
+        call = Call("GET", collection(DEFINITIONS), accept=_accept_header(DEFINITIONS), metadata=metadata)
         try:
-            listed = (await self._ask(call, timeout)).message(DEFINITIONS.list_message).items
+            stored = (await self._request(call, timeout)).message(DEFINITIONS.list_message).items
         except errors.Forbidden:  # every user may read discovery
-            listed = []
-        definitions = [each for each in listed if not request.name or is_named(each, request.name)]
+            stored = []
+        definitions = [definition for definition in stored if not request.name or is_named(definition, request.name)]
         if not (request.name and definitions):
             served = (await self.Resources(pb.ResourcesRequest(), timeout, metadata)).resources
-            others = undefined(served, [each.metadata.name for each in listed])
-            definitions += [each for each in others if not request.name or is_named(each, request.name)]
-        return pb.DefinitionsResponse(definitions=[pack(each) for each in definitions])
+            others = undefined(served, [definition.metadata.name for definition in stored])
+            definitions += [
+                definition for definition in others if not request.name or is_named(definition, request.name)
+            ]
+        return pb.DefinitionsResponse(definitions=[pack(definition) for definition in definitions])
 
     async def ReadElsewhere(
         self, request: pb.ReadElsewhereRequest, timeout: float | None = None, metadata: Metadata = ()
     ) -> pb.ReadElsewhereResponse:
-        """Read what the API has at a path."""
-        reply = await self._ask(Call("GET", request.path, metadata=metadata), timeout)
+        """Read the document at an API path."""
+        reply = await self._request(Call("GET", request.path, metadata=metadata), timeout)
         return pb.ReadElsewhereResponse(body=reply.body)
 
     async def Version(
         self, request: pb.VersionRequest, timeout: float | None = None, metadata: Metadata = ()
     ) -> pb.VersionResponse:
         """The server's version."""
-        version = (await self._ask(Call("GET", "/version", metadata=metadata), timeout)).json()
+        version = (await self._request(Call("GET", "/version", metadata=metadata), timeout)).json()
         number = f"v{version.get('major')}.{str(version.get('minor')).rstrip('+')}"
         return pb.VersionResponse(version=str(version.get("gitVersion")), kubernetes=number)
 
     async def OpenPage(
         self, request: pb.OpenPageRequest, timeout: float | None = None, metadata: Metadata = ()
     ) -> pb.OpenPageResponse:
-        """Only knarr's own API server has a page. Raises NotImplementedYet."""
-        raise errors.NotImplementedYet("this cluster has no page: only clusters of 'ctl up' have one")
+        """Only knarr's own API server has a web UI. Raises NotImplementedYet."""
+        raise errors.NotImplementedYet("this cluster has no web UI: only clusters created by 'ctl up' have one")
 
-    async def _ask(self, call: Call, timeout_s: float | None, repeats: int = REPEATS) -> Reply:
-        """The response to a request, which is repeated as often as the server asks for it, within limits."""
-        reply = await self._carrier.ask(call, timeout_s)
+    async def _request(self, call: Call, timeout_s: float | None, repeats: int = REPEATS) -> Reply:
+        """Send a request and return the response. Retries up to ``repeats`` times if the server sends Retry-After."""
+        reply = await self._transport.ask(call, timeout_s)
         for _ in range(repeats):
             if reply.wait_s is None:
                 break
-            await self._carrier.pause(reply.wait_s)
-            reply = await self._carrier.ask(call, timeout_s)
+            await self._transport.pause(reply.wait_s)
+            reply = await self._transport.ask(call, timeout_s)
         return reply.checked()
 
 
 class Streamed:
-    """A response of several messages, like grpcio's: an async iterator that can be cancelled."""
+    """A streaming response, like grpcio's: an async iterator that can be cancelled."""
 
     def __init__(self, body: Any, messages: AsyncIterator[Any]) -> None:
         self._body, self._messages = body, messages
@@ -315,7 +331,7 @@ class Streamed:
         return self._messages
 
     def cancel(self) -> None:
-        """End the response."""
+        """Close the response."""
         self._body.cancel()
 
 
@@ -326,19 +342,19 @@ def _kind(type_: pb.TypeRef) -> Kind:
         raise errors.NotFound(str(err)) from err
 
 
-def _accepted(kind: Kind) -> str:
+def _accept_header(kind: Kind) -> str:
     return JSON if kind.custom else f"{PROTOBUF},{JSON}"
 
 
-def _given(**parameters: str) -> list[tuple[str, str]]:
+def _non_empty(**parameters: str) -> list[tuple[str, str]]:
     return [(name, value) for name, value in parameters.items() if value]
 
 
-def _how(request: pb.CreateRequest | pb.UpdateRequest | pb.PatchRequest) -> list[tuple[str, str]]:
-    return _given(dryRun="All" if request.dry_run else "", fieldManager=request.field_manager)
+def _write_options(request: pb.CreateRequest | pb.UpdateRequest | pb.PatchRequest) -> list[tuple[str, str]]:
+    return _non_empty(dryRun="All" if request.dry_run else "", fieldManager=request.field_manager)
 
 
-def _dumped(body: Any) -> bytes:
+def _encode_json(body: Any) -> bytes:
     return json.dumps(body).encode()
 
 
@@ -349,12 +365,12 @@ def _options(options: pb.DeleteOptions, kind: Kind | None = None) -> bytes:
     if options.propagation in PROPAGATION:
         body["propagationPolicy"] = PROPAGATION[options.propagation]
     elif kind is not None and kind.native in ("Job", "ReplicationController"):
-        body["propagationPolicy"] = "Background"  # as over gRPC: the default of the HTTP API leaves their pods
-    if conditions := _given(uid=options.uid, resourceVersion=options.resource_version):
+        body["propagationPolicy"] = "Background"  # as over gRPC; the HTTP API's default orphans their pods
+    if conditions := _non_empty(uid=options.uid, resourceVersion=options.resource_version):
         body["preconditions"] = dict(conditions)
     if options.dry_run:
         body["dryRun"] = ["All"]
-    return _dumped(body)
+    return _encode_json(body)
 
 
 def _unpack(packed: AnyMessage) -> Any:
@@ -364,7 +380,7 @@ def _unpack(packed: AnyMessage) -> Any:
 def _write(method: str, path: str, obj: Message, query: Sequence[tuple[str, str]], metadata: Metadata) -> Call:
     kind = KNOWN.by_class(obj)
     if kind is not None and kind.custom:
-        return Call(method, path, query, _dumped(to_json(obj)), JSON, JSON, metadata)
+        return Call(method, path, query, _encode_json(to_json(obj)), JSON, JSON, metadata)
     return Call(method, path, query, to_envelope(obj), PROTOBUF, f"{PROTOBUF},{JSON}", metadata)
 
 
@@ -393,7 +409,7 @@ def _list(reply: Reply, kind: Kind) -> pb.ListResponse:
 
 
 async def _events(body: Any, kind: Kind) -> AsyncIterator[pb.WatchEvent]:
-    """The events of a watch. It begins again if the server's cache was not ready for it in time."""
+    """The events of a watch. Restarts the watch if the server's cache was not ready in time."""
     for left in reversed(range(REPEATS)):
         has_begun = False
         try:
@@ -402,7 +418,7 @@ async def _events(body: Any, kind: Kind) -> AsyncIterator[pb.WatchEvent]:
                 yield event
             return
         except errors.Timeout as err:
-            if has_begun or not left or err.__cause__ is not None:  # the last: our own limit was reached
+            if has_begun or not left or err.__cause__ is not None:  # a cause means a client-side timeout
                 raise
 
 

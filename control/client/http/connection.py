@@ -8,30 +8,31 @@ from control.client.http.login import Login
 
 
 class HttpConnection:
-    """Has the methods of the cluster API in ``stub``. Of several servers, separated by commas, it uses any that
-    answers."""
+    """Provides the methods of the cluster API in ``stub``. Fails over between comma-separated servers."""
 
     def __init__(self, login: Login, blocking: bool) -> None:
         servers = login.server.split(",")
         if len(servers) == 1:
-            self._carriers = [_carrier(login, blocking)]
-            self.stub: Any = HttpCluster(self._carriers[0])
+            self._transports = [_create_transport(login, blocking)]
+            self.stub: Any = HttpCluster(self._transports[0])
             return
         import asyncio
 
         from control.client.failover import CONNECT_S, Failover
 
-        self._carriers = [_carrier(replace(login, server=each.strip()), blocking, CONNECT_S) for each in servers]
-        stubs = [HttpCluster(each) for each in self._carriers]
+        self._transports = [
+            _create_transport(replace(login, server=server.strip()), blocking, CONNECT_S) for server in servers
+        ]
+        stubs = [HttpCluster(transport) for transport in self._transports]
         self.stub = Failover([lambda stub=stub: stub for stub in stubs], None if blocking else asyncio.sleep)
 
     async def aclose(self) -> None:
-        """Close all connections; running calls and watches end."""
-        for carrier in self._carriers:
-            await carrier.aclose()
+        """Close all connections. This terminates active calls and watches."""
+        for transport in self._transports:
+            await transport.aclose()
 
 
-def _carrier(login: Login, blocking: bool, connect_s: float | None = None) -> Any:
+def _create_transport(login: Login, blocking: bool, connect_s: float | None = None) -> Any:
     if blocking:
         from control.client.http.blocking import Blocking
 

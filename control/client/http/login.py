@@ -1,7 +1,7 @@
-"""Logs in to Kubernetes' HTTP API with the credentials that a kubeconfig can have.
+"""Authenticates to Kubernetes' HTTP API with the credentials from a kubeconfig.
 
-They are client certificates, tokens, passwords, and plugins: programs that print a token or a certificate, such as
-those of cloud providers.
+It supports client certificates, tokens, passwords and exec plugins. A plugin is a program that prints a token or a
+certificate; cloud providers use them, for example.
 """
 
 import json
@@ -20,11 +20,11 @@ from control.api.errors import Unauthorized
 from control.client.kubeconfig import pem_file
 
 EARLY_S = 60.0
-"""How long before its end a credential of a plugin is renewed, seconds."""
+"""How long before its expiry a plugin's credential is renewed, in seconds."""
 
 
 class LoginFailed(Unauthorized):
-    """The plugin gave no credential, so the server was not asked."""
+    """The plugin returned no credential, so no request was sent."""
 
 
 @dataclass(frozen=True)
@@ -33,7 +33,7 @@ class Login:
 
     Attributes:
         server: the URL, such as ``https://10.0.0.1:6443``, or several, separated by commas. It may have a path.
-        ca: the file with the CA of the server's certificate. None: the CAs that this machine trusts.
+        ca: the file with the CA of the server's certificate. None: the CAs that this host trusts.
         cert, key: the client's certificate.
         token, token_file: a bearer token, or the file that has it.
         password: a user's name and password.
@@ -60,14 +60,14 @@ class Login:
 
 def login_of(path: Path, cluster: Mapping[str, Any], user: Mapping[str, Any]) -> Login:
     """The login that the entries of a cluster and a user in the kubeconfig ``path`` describe. Raises ValueError."""
-    named, provided = user.get("tokenFile"), (user.get("auth-provider") or {}).get("config") or {}
+    token_file, provided = user.get("tokenFile"), (user.get("auth-provider") or {}).get("config") or {}
     return Login(
         server=str(cluster["server"]).rstrip("/"),
         ca=pem_file(path, cluster, "certificate-authority"),
         cert=pem_file(path, user, "client-certificate"),
         key=pem_file(path, user, "client-key"),
         token=str(user.get("token") or provided.get("id-token") or ""),
-        token_file=path.parent / str(named) if named else None,
+        token_file=path.parent / str(token_file) if token_file else None,
         password=(str(user["username"]), str(user.get("password") or "")) if user.get("username") else None,
         plugin=user.get("exec"),
         directory=path.parent,
@@ -86,7 +86,7 @@ class Credentials:
         self._expires_at = 0.0
 
     def headers(self) -> dict[str, str]:
-        """The header that names the user. Raises Unauthorized if the plugin fails, OSError for an unreadable file."""
+        """The Authorization header. Raises Unauthorized if the plugin fails, OSError for an unreadable file."""
         login = self.login
         token = login.token
         if login.token_file is not None:
@@ -102,7 +102,9 @@ class Credentials:
     def context(self) -> ssl.SSLContext:
         """The TLS settings. Raises OSError for an unusable file, Unauthorized if the plugin fails."""
         login = self.login
-        context = _Named(login.server_name) if login.server_name else ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        context = (
+            _ServerNameContext(login.server_name) if login.server_name else ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        )
         context.minimum_version = ssl.TLSVersion.TLSv1_2
         if login.is_unverified:
             context.check_hostname = False
@@ -124,17 +126,17 @@ class Credentials:
         """When the file with the client's certificate was written, in nanoseconds; 0 if there is none."""
         try:
             return self.login.cert.stat().st_mtime_ns if self.login.cert is not None else 0
-        except OSError:  # it is being replaced, or gone: the one that was read may still do
+        except OSError:  # it is being replaced or was removed; the loaded certificate may still be valid
             return 0
 
     def forget(self) -> bool:
-        """Forget the plugin's credential, because the server refused it. Returns whether there was one."""
+        """Discard the plugin's credential, because the server rejected it. Returns whether there was one."""
         had, self._issued = self._issued is not None, None
         return had
 
     def _credential(self, plugin: Mapping[str, Any]) -> dict[str, Any]:
         if self._issued is None or time.time() > self._expires_at - EARLY_S:
-            self._issued = _ask(plugin, self.login)
+            self._issued = _run_plugin(plugin, self.login)
             until = self._issued.get("expirationTimestamp")
             self._expires_at = datetime.fromisoformat(until).timestamp() if until else float("inf")
         return self._issued
@@ -143,10 +145,10 @@ class Credentials:
 ISSUED = ("clientCertificateData", "clientKeyData")
 
 
-class _Named(ssl.SSLContext):
-    """Expects another name in the server's certificate than that of its address."""
+class _ServerNameContext(ssl.SSLContext):
+    """Verifies the server's certificate against a name that differs from the server's address."""
 
-    def __new__(cls, name: str) -> "_Named":
+    def __new__(cls, name: str) -> "_ServerNameContext":
         return super().__new__(cls, ssl.PROTOCOL_TLS_CLIENT)
 
     def __init__(self, name: str) -> None:
@@ -161,10 +163,10 @@ class _Named(ssl.SSLContext):
         return super().wrap_bio(*args, **{**options, "server_hostname": self._name})
 
 
-def _ask(plugin: Mapping[str, Any], login: Login) -> dict[str, Any]:
+def _run_plugin(plugin: Mapping[str, Any], login: Login) -> dict[str, Any]:
     """Run a plugin and return the status of the ExecCredential that it prints. Raises LoginFailed.
 
-    The plugin shares our stderr, where it may tell the user how to log in.
+    The plugin inherits stderr, where it may print login instructions for the user.
     """
     version = plugin.get("apiVersion") or "client.authentication.k8s.io/v1"
     command = str(plugin.get("command") or "")
@@ -174,12 +176,12 @@ def _ask(plugin: Mapping[str, Any], login: Login) -> dict[str, Any]:
         spec["cluster"] = {"server": login.server, "insecure-skip-tls-verify": login.is_unverified}
         if login.ca is not None:
             spec["cluster"]["certificate-authority-data"] = b64encode(login.ca.read_bytes()).decode()
-    asked = json.dumps({"apiVersion": version, "kind": "ExecCredential", "spec": spec})
-    given = {str(each["name"]): str(each["value"]) for each in plugin.get("env") or ()}
+    exec_info = json.dumps({"apiVersion": version, "kind": "ExecCredential", "spec": spec})
+    env = {str(variable["name"]): str(variable["value"]) for variable in plugin.get("env") or ()}
     try:
         done = subprocess.run(
             [program, *(str(word) for word in plugin.get("args") or ())],
-            env={**os.environ, **given, "KUBERNETES_EXEC_INFO": asked},
+            env={**os.environ, **env, "KUBERNETES_EXEC_INFO": exec_info},
             stdin=None if spec["interactive"] else subprocess.DEVNULL,  # a pipe may carry the command's manifests
             stdout=subprocess.PIPE,
             check=True,
@@ -190,10 +192,10 @@ def _ask(plugin: Mapping[str, Any], login: Login) -> dict[str, Any]:
     except FileNotFoundError as err:
         hint = str(plugin.get("installHint") or "install it, or name another user in the kubeconfig").strip()
         raise LoginFailed(f"the login needs the program {command}, which is not installed: {hint}") from err
-    except subprocess.CalledProcessError as err:  # its text has the arguments, which may be secret
-        said = err.stdout.decode(errors="replace").strip()
-        said = f": {said[-1000:]}" if said and not said.startswith("{") else ""  # JSON may have a credential
-        raise LoginFailed(f"the login failed: {command} ended with exit code {err.returncode}{said}") from None
+    except subprocess.CalledProcessError as err:  # its message includes the arguments, which may be secret
+        output = err.stdout.decode(errors="replace").strip()
+        output = f": {output[-1000:]}" if output and not output.startswith("{") else ""  # JSON may have a credential
+        raise LoginFailed(f"the login failed: {command} exited with code {err.returncode}{output}") from None
     except OSError as err:
         raise LoginFailed(f"the login failed: {err}") from err
     except (ValueError, KeyError, TypeError) as err:

@@ -19,7 +19,7 @@ CHUNK_BYTES = 64 << 10
 
 @dataclass(frozen=True)
 class Call:
-    """A request. ``metadata`` has further headers, of which several may have one name."""
+    """A request. ``metadata`` holds additional headers, whose names may repeat."""
 
     method: str
     path: str
@@ -37,14 +37,14 @@ class Call:
 
     @property
     def headers(self) -> list[tuple[str, str]]:
-        """All headers but those of the login."""
+        """All headers except those for authentication."""
         typed = [("Content-Type", self.content_type)] if self.body else []
         return [("Accept", self.accept), *typed, *self.metadata]
 
 
 @dataclass(frozen=True)
 class Reply:
-    """A whole response. ``warnings``: its Warning headers. ``retry_after``: the header of this name."""
+    """A complete response. ``warnings`` and ``retry_after`` are its Warning and Retry-After headers."""
 
     status: int
     content_type: str
@@ -54,12 +54,12 @@ class Reply:
 
     @property
     def wait_s(self) -> int | None:
-        """After how many seconds the server wants the same request again; None if it does not."""
+        """The seconds after which the server wants the request retried; None if it should not be retried."""
         is_busy = self.status == 429 or self.status >= 500
         return int(self.retry_after) if is_busy and self.retry_after.isdigit() else None
 
     def checked(self) -> "Reply":
-        """This reply. Raises the ApiError if it is one."""
+        """Return this reply, or raise the ApiError that it describes."""
         if self.status >= 400:
             raise self.error()
         return self
@@ -72,12 +72,12 @@ class Reply:
             status = Status()
         if status.reason:
             return from_status(status)
-        kinds = {each.code: each for each in reversed(ApiError.subclasses.values())}
+        kinds = {cls.code: cls for cls in reversed(ApiError.subclasses.values())}
         text = status.message or self.body[:200].decode(errors="replace").strip() or f"HTTP status {self.status}"
         return kinds.get(self.status, InternalError)(text)
 
     def message(self, cls: type[Any]) -> Any:
-        """The object in the body. Raises ValueError if it is none of ``cls``."""
+        """The object in the body. Raises ValueError if it is not a ``cls``."""
         if self.content_type.startswith(PROTOBUF):
             return cls.FromString(self.unknown().raw)
         return from_json(self.json(), cls, unknown=[])
@@ -99,12 +99,12 @@ class Reply:
 
     def texts(self) -> list[str]:
         """The texts of the warnings, which are sent as ``299 - "text"``."""
-        quoted = (each.partition('"')[2].rpartition('"')[0] for each in self.warnings)
+        quoted = (warning.partition('"')[2].rpartition('"')[0] for warning in self.warnings)
         return [text.replace('\\"', '"').replace("\\\\", "\\") for text in quoted]
 
 
 class Lost(Unavailable):
-    """A server that cannot be reached. ``is_unsent``: it has certainly not seen the request."""
+    """The server cannot be reached. ``is_unsent`` means that it has definitely not received the request."""
 
     def __init__(self, message: str, is_unsent: bool) -> None:
         super().__init__(message)
@@ -112,7 +112,7 @@ class Lost(Unavailable):
 
 
 def lost(server: str, err: Exception, is_unsent: bool = False) -> ApiError:
-    """The error for a server that did not answer. ``is_unsent``: there was no connection."""
+    """The error for a server that did not respond. ``is_unsent`` means that no connection was established."""
     if isinstance(err, TimeoutError) and not is_unsent:
-        return Timeout(f"the apiserver at {server} did not answer in time; a write may have happened")
+        return Timeout(f"the apiserver at {server} did not respond in time; a write may have happened")
     return Lost(f"the apiserver at {server} cannot be reached: {getattr(err, 'strerror', '') or err}", is_unsent)

@@ -1,4 +1,4 @@
-"""The proxy between a client and its API server: an HTTP, HTTPS or SOCKS5 proxy, with or without a login."""
+"""The proxy between a client and its API server: HTTP, HTTPS or SOCKS5, with or without authentication."""
 
 import os
 from dataclasses import dataclass, field
@@ -11,7 +11,7 @@ from knarr.proxies import proxy_of
 from knarr.rpc.tls import default_context
 
 PORTS = {"http": 80, "https": 443, "socks5": 1080, "socks5h": 1080}
-"""The kinds of proxy that kubectl knows, with their default ports."""
+"""The proxy schemes that kubectl supports, with their default ports."""
 
 
 @dataclass(frozen=True)
@@ -25,7 +25,7 @@ class Proxy:
     password: str = field(repr=False)
 
     def __str__(self) -> str:
-        """The URL without the login."""
+        """The URL without the credentials."""
         return f"{self.scheme}://{f'[{self.host}]' if ':' in self.host else self.host}:{self.port}"
 
     def tunnel(self) -> dict[str, Any]:
@@ -44,7 +44,7 @@ class Proxy:
 
 
 def proxy_for(login: Login) -> Proxy | None:
-    """The proxy that the kubeconfig names, else that of the environment. Raises Unavailable if its URL is wrong."""
+    """The proxy from the kubeconfig, or else from the environment. Raises Unavailable if its URL is invalid."""
     url = login.proxy or proxy_of(login.server, os.environ)
     if not url:
         return None
@@ -53,11 +53,11 @@ def proxy_for(login: Login) -> Proxy | None:
         if parts.scheme in PORTS and parts.hostname:
             username, password = unquote(parts.username or ""), unquote(parts.password or "")
             return Proxy(parts.scheme, parts.hostname, parts.port or PORTS[parts.scheme], username, password)
-    except ValueError:  # its text may quote the password
+    except ValueError:  # its message may include the password
         pass
     where = "proxy-url in the kubeconfig" if login.proxy else "the proxy in HTTPS_PROXY or HTTP_PROXY"
-    wrong = ValueError(f"{where} must have the form http://, https:// or socks5://[USER:PASSWORD@]HOST[:PORT]")
-    raise lost(login.server, wrong, is_unsent=True)
+    error = ValueError(f"{where} must have the form http://, https:// or socks5://[USER:PASSWORD@]HOST[:PORT]")
+    raise lost(login.server, error, is_unsent=True)
 
 
 def route(server: str, proxy: Proxy | None) -> str:

@@ -15,8 +15,8 @@ def resources_in(document: dict[str, Any]) -> Iterator[pb.Resource]:
         name = (group.get("metadata") or {}).get("name") or ""
         for version in group.get("versions") or ():
             api_version = f"{name}/{version['version']}" if name else str(version["version"])
-            for each in version.get("resources") or ():
-                yield _resource(api_version, each)
+            for resource in version.get("resources") or ():
+                yield _resource(api_version, resource)
 
 
 def _resource(api_version: str, entry: dict[str, Any]) -> pb.Resource:
@@ -30,40 +30,40 @@ def _resource(api_version: str, entry: dict[str, Any]) -> pb.Resource:
         singular=entry.get("singularResource") or "",
         short_names=entry.get("shortNames") or (),
         namespaced=entry.get("scope") == "Namespaced",
-        subresources=[each["subresource"] for each in entry.get("subresources") or ()],
+        subresources=[subresource["subresource"] for subresource in entry.get("subresources") or ()],
         categories=entry.get("categories") or (),
         message=message,
     )
 
 
 def undefined(resources: Iterable[pb.Resource], defined: Iterable[str]) -> Iterator[CustomResourceDefinition]:
-    """Definitions for kinds that are neither built in nor ``defined``: those of the servers behind API services.
+    """Synthesize definitions for kinds that are neither built in nor ``defined``: those of aggregated API servers.
 
     They allow any field, since only the other server knows the schema.
     """
     known = set(defined)
-    for each in resources:
-        group, _, version = each.type.api_version.rpartition("/")
-        name = f"{each.plural}.{group}"
-        if each.message or not group or name in known:
+    for resource in resources:
+        group, _, version = resource.type.api_version.rpartition("/")
+        name = f"{resource.plural}.{group}"
+        if resource.message or not group or name in known:
             continue
         known.add(name)
         names = {
-            "plural": each.plural,
-            "singular": each.singular or each.type.kind.lower(),
-            "kind": each.type.kind,
-            "listKind": f"{each.type.kind}List",
-            "shortNames": [*each.short_names],
-            "categories": [*each.categories],
+            "plural": resource.plural,
+            "singular": resource.singular or resource.type.kind.lower(),
+            "kind": resource.type.kind,
+            "listKind": f"{resource.type.kind}List",
+            "shortNames": [*resource.short_names],
+            "categories": [*resource.categories],
         }
         served = {
             "name": version,
             "served": True,
             "storage": True,
             "schema": {"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": True}},
-            **({"subresources": {"status": {}}} if "status" in each.subresources else {}),
+            **({"subresources": {"status": {}}} if "status" in resource.subresources else {}),
         }
-        scope = "Namespaced" if each.namespaced else "Cluster"
+        scope = "Namespaced" if resource.namespaced else "Cluster"
         definition = {
             "apiVersion": "apiextensions.k8s.io/v1",
             "kind": "CustomResourceDefinition",

@@ -15,13 +15,13 @@ from protos.knarr import stream_pb2 as pb
 
 PODS = by_name("pods")
 QUEUED = 16
-"""How many messages wait for a slow reader."""
+"""The maximum number of messages that are buffered for a slow reader."""
 
 Relay = Callable[[AsyncIterator[Any]], AsyncGenerator[Any, None]]
 
 
 class Call:
-    """A call with a stream each way: ``write``, ``async for`` and ``cancel``."""
+    """A bidirectional streaming call: ``write``, ``async for`` and ``cancel``."""
 
     def __init__(self, relay: Relay) -> None:
         self._requests: asyncio.Queue[Any] = asyncio.Queue(QUEUED)
@@ -34,7 +34,7 @@ class Call:
             await self._requests.put(request)
 
     async def done_writing(self) -> None:
-        """End the requests. The protocols have no message for it: ``stdin_closed`` and ``closed`` end the input."""
+        """Do nothing. The protocols have no such message: ``stdin_closed`` and ``closed`` end the input."""
 
     async def read(self) -> Any:
         """The next response, or ``grpc.aio.EOF``. Raises ApiError."""
@@ -51,7 +51,7 @@ class Call:
             yield response
 
     def cancel(self) -> None:
-        """End the call and drop the responses that were not read."""
+        """Cancel the call and drop the unread responses."""
         self._task.cancel()
         while not self._responses.empty():
             self._responses.get_nowait()
@@ -75,8 +75,8 @@ class Call:
             yield await self._requests.get()
 
 
-def remote(carrier: Any, subresource: str, metadata: Sequence[tuple[str, str]]) -> Call:
-    """An exec or attach. The first request says where."""
+def remote(transport: Any, subresource: str, metadata: Sequence[tuple[str, str]]) -> Call:
+    """Start an exec or attach call. The first request identifies the container."""
 
     async def relay(requests: AsyncIterator[Any]) -> AsyncGenerator[pb.StreamResponse, None]:
         start = (await anext(requests)).start
@@ -84,31 +84,31 @@ def remote(carrier: Any, subresource: str, metadata: Sequence[tuple[str, str]]) 
         query += [("command", word) for word in getattr(start, "command", ())]
         query += [(name, "true") for name in ("stdin", "stdout", "stderr", "tty") if getattr(start, name)]
         path = single(PODS, start.target.namespace, start.target.pod, subresource)
-        socket = _With(carrier, metadata)
+        socket = _WithHeaders(transport, metadata)
         async for response in remote_command(socket, f"{path}?{urlencode(query)}", requests, start.stdin):
             yield response
 
     return Call(relay)
 
 
-def forwarded(carrier: Any, metadata: Sequence[tuple[str, str]]) -> Call:
-    """The forwarding of one connection. The first request says where to."""
+def forwarded(transport: Any, metadata: Sequence[tuple[str, str]]) -> Call:
+    """Start forwarding one connection. The first request identifies the pod and the port."""
 
     async def relay(requests: AsyncIterator[Any]) -> AsyncGenerator[pb.PortForwardResponse, None]:
         start = (await anext(requests)).start
         path = single(PODS, start.namespace, start.pod, "portforward")
-        async for response in port_forward(_With(carrier, metadata), f"{path}?ports={start.port}", requests):
+        async for response in port_forward(_WithHeaders(transport, metadata), f"{path}?ports={start.port}", requests):
             yield response
 
     return Call(relay)
 
 
-class _With:
-    """Opens WebSockets with further headers."""
+class _WithHeaders:
+    """Opens WebSockets with additional headers."""
 
-    def __init__(self, carrier: Any, metadata: Sequence[tuple[str, str]]) -> None:
-        self._carrier, self._metadata = carrier, metadata
+    def __init__(self, transport: Any, metadata: Sequence[tuple[str, str]]) -> None:
+        self._transport, self._metadata = transport, metadata
 
     def ws_connect(self, url: str, **options: Any) -> Any:
         """See aiohttp's ClientSession."""
-        return self._carrier.ws_connect(url, metadata=self._metadata, **options)
+        return self._transport.ws_connect(url, metadata=self._metadata, **options)
