@@ -90,5 +90,5 @@ def test_a_watch_that_is_cut_at_once_is_repeated_with_pauses(behind: Ctl, workdi
 def test_a_login_program_that_fails_is_quoted(behind: Ctl) -> None:
     script = "echo your session has expired; echo run sso login >&2; exit 3"
     assert behind("get", "pods", exec={"command": "sh", "args": ["-c", script]}).stderr == (
-        "run sso login\nerror: the login failed: sh ended with exit code 3: your session has expired\n"
+        "run sso login\nerror: the login failed: sh exited with code 3: your session has expired\n"
     )

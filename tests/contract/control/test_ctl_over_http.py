@@ -83,7 +83,7 @@ def test_it_explains_objects_as_with_our_own_server(over_http: Kubectl, ctl: Kub
         ours = over_http(*words)
         assert ours.returncode == 0 and ours.stdout == ctl(*words).stdout, words
     error = over_http("history", "pod/web").stderr
-    assert "only knarr's own keeps" in error
+    assert "only knarr's own provides" in error
     assert f"is running at {rest_url}\n" in over_http("cluster-info").stdout
 
 

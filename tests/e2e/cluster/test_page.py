@@ -179,7 +179,7 @@ async def test_the_keyboard_leads_to_the_last_words_of_what_fails(cluster: Any, 
         await browser.sees("billing", "#matches")
         assert await browser.run("document.querySelectorAll('#fleet .chosen').length") == 2
         await browser.press("Enter")
-        await browser.sees("exit code 3. Its last line: DATABASE_URL is not set", "#story")
+        await browser.sees("exited with code 3. Last log line: DATABASE_URL is not set", "#story")
         await browser.choose("deployment billing")
         await browser.sees("Deployment billing has 0 of 2 pods ready", "#story")
         await browser.photograph(photos / "failing.png", is_dark=True)
@@ -189,8 +189,10 @@ async def test_the_keyboard_leads_to_the_last_words_of_what_fails(cluster: Any, 
 
         await browser.run("location.hash = '#/services/default/shop'")
         await browser.sees("refuses connections to its port 81", "#story")
-        await browser.sees("It was called by 1 client in the last two minutes.\nPod buyer in default: ", "#story")
-        await browser.sees("no pod took them.\nPod buyer in default: port 81", "#story")
+        await browser.sees(
+            "It had connections from 1 client in the last two minutes.\nPod buyer in default: ", "#story"
+        )
+        await browser.sees("no pod accepted them.\nPod buyer in default: port 81", "#story")
         await browser.photograph(photos / "service.png")
 
         await browser.run("location.hash = '#/deployments/default/shop/log'")

@@ -262,7 +262,7 @@ def test_a_server_that_does_not_answer_is_given_up(ctl: Ctl) -> None:
     with socket.create_server(("127.0.0.1", 0)) as silent:
         server = f"--server=127.0.0.1:{silent.getsockname()[1]}"
         outcome = ctl(server, "get", "pods", "--request-timeout=100ms")
-    assert outcome.code == 1 and "did not answer in time" in outcome.stderr
+    assert outcome.code == 1 and "did not respond in time" in outcome.stderr
 
 
 def test_the_state_directory_comes_from_the_environment(monkeypatch: pytest.MonkeyPatch) -> None:

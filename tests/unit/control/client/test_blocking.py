@@ -98,7 +98,7 @@ async def test_answers_may_be_large_negative_and_late(server: Server, authority:
     assert refused.value.details.name == "a"
     await client.aclose()
     client = Client(server.address, authority.issue("admin"), timeout_s=0.1, blocking=blocking)
-    with pytest.raises(errors.Timeout, match="did not answer in time"):
+    with pytest.raises(errors.Timeout, match="did not respond in time"):
         await wait_for(blocking, client.get(Pod, "late"))
     await client.aclose()
 

@@ -186,7 +186,7 @@ async def test_a_certificate_counts_by_its_ca_and_name(
 async def test_a_login_that_fails_says_why(asked: tuple[str, list[tuple[str, str]]], tmp_path: Path) -> None:
     ways = [
         ({"command": "no-such-login", "installHint": "apt install it"}, "needs the program no-such-login.*apt install"),
-        ({"command": "sh", "args": ["-c", "echo expired; exit 3", "secret"]}, "sh ended with exit code 3: expired$"),
+        ({"command": "sh", "args": ["-c", "echo expired; exit 3", "secret"]}, "sh exited with code 3: expired$"),
         ({"command": "echo", "args": ["hello"]}, "echo printed no ExecCredential"),
     ]
     for settings, expected in ways:
