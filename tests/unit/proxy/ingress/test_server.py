@@ -167,7 +167,7 @@ async def test_a_backend_that_refuses_is_replaced_and_errors_say_why(server: tup
         assert [(await ask())[0] for _ in range(4)] == [203] * 4
         assert await ask("c.test") == (404, "no route matches c.test/\n")
         await tell(free_port())
-        assert await until(502) == "no backend of web answers\n"
+        assert await until(502) == "no backend of web responds\n"
         await tell()
         assert await until(503) == "web has no ready endpoints\n"
 
@@ -326,7 +326,7 @@ async def test_requests_that_come_early_are_answered_in_order(server: tuple[int,
         (b"GET / HTTP/1.1", b"HTTP/1.0 200 OK\r\n\r\nuntil the endEND", b"\r\n\r\nd\r\nuntil the end\r\n0\r\n\r\n"),
         (b"GET / HTTP/1.0", CHUNKED + b"2\r\nok\r\n0\r\n\r\n", b"connection: close\r\n\r\nok"),
         (b"GET / HTTP/1.1", b"END", b"502 Bad Gateway"),
-        (b"GET / HTTP/1.1", b"SSH-2.0\r\n\r\n", b"is not understood"),
+        (b"GET / HTTP/1.1", b"SSH-2.0\r\n\r\n", b"sent an invalid response"),
     ],
 )
 async def test_every_kind_of_response_ends_where_it_should(
