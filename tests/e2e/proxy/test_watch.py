@@ -212,7 +212,7 @@ async def test_policies_that_the_kernel_refuses_are_tried_again(ns, start_proxy,
     policy = NetworkPolicy(metadata={"name": "deny", "namespace": "default"}, spec={"podSelector": {}})
     await client.create(policy)
     proxy = await start_proxy(flags=("--server", apiserver.address))
-    assert "network policies are not kept" in proxy.output()
+    assert "network policies are not enforced" in proxy.output()
 
     owner.communicate()  # the table goes with it
 
