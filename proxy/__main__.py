@@ -6,7 +6,7 @@ import sys
 from pathlib import Path
 from runpy import run_path
 
-if __name__ == "__main__":  # first, as a foreign package may hide the imports below
+if __name__ == "__main__":  # first, because another installed package may shadow the imports below
     run_path(str(Path(__file__).parents[1] / "knarr/ours.py"))["check"]("protos", "control")
 
 from knarr.rpc.serving import TLS, add_flags, configure_logging, require_root, run
@@ -21,43 +21,43 @@ def parser() -> argparse.ArgumentParser:
         prog="python -m proxy", description="The service proxy of one node (userspace, layer 4)."
     )
     source = p.add_mutually_exclusive_group(required=True)
-    source.add_argument("--server", metavar="HOST:PORT,...", help="address of the API server, or of any of several")
+    source.add_argument("--server", metavar="HOST:PORT,...", help="address of the API server, or a list for failover")
     source.add_argument(
         "--kubeconfig",
         metavar="FILE",
         type=Path,
-        help="use the API server of this config's current context: that of any Kubernetes cluster",
+        help="use the API server of this config's current context; works with any Kubernetes cluster",
     )
     source.add_argument(
         "--services",
         metavar="FILE",
         type=Path,
-        help="serve the Service and EndpointSlice manifests of this YAML file instead; read again on change and SIGHUP",
+        help="serve the Service and EndpointSlice manifests of this YAML file instead; reloaded on change and SIGHUP",
     )
-    for flag, what in (
+    for flag, description in (
         ("certificate", "client certificate for the API server, PEM; default: plaintext"),
         ("key", "PEM file of its key"),
     ):
-        p.add_argument(f"--client-{flag}", metavar="FILE", type=Path, help=what)
+        p.add_argument(f"--client-{flag}", metavar="FILE", type=Path, help=description)
     p.add_argument("--certificate-authority", metavar="FILE", type=Path, help="CA of the API server's certificate, PEM")
     p.add_argument(
         "--apiservers-file",
         metavar="FILE",
         type=Path,
-        help="addresses of further API servers, a line each, which the kubelet keeps up to date",
+        help="file with additional API server addresses, one per line, which the kubelet keeps up to date",
     )
     p.add_argument(
         "--kernel-path",
         action=argparse.BooleanOptionalAction,
         default=True,
-        help="let the kernel balance this machine's pods' connections to services: the called pods see their addresses "
+        help="balance the connections from local pods to services in the kernel, which preserves the client address "
         "(default)",
     )
     p.add_argument(
         "--pod-cidr",
         metavar="CIDR",
         default="",
-        help="with --services and --kernel-path: ranges of this machine's pods, comma-separated",
+        help="with --services and --kernel-path: ranges of this host's pods, comma-separated",
     )
     p.add_argument(
         "--node-name", default=socket.gethostname(), help="name of this node, for traffic policy Local (host name)"
@@ -84,27 +84,29 @@ def parser() -> argparse.ArgumentParser:
         "--lan-cidr",
         metavar="CIDR",
         default="",
-        help="service addresses on the machines' own network: one machine answers for each, others take over (none)",
+        help="range of service addresses on the hosts' LAN: one host announces each, with failover (none)",
     )
     p.add_argument(
         "--ingress-host-ports",
         action="store_true",
-        help="let ingresses also answer on ports 80 and 443 of this machine's own addresses, where these are free",
+        help="also serve ingresses on ports 80 and 443 of this host's own addresses, where these are free",
     )
     p.add_argument(
         "--pods-masqueraded-beyond",
         metavar="CIDR",
         default="",
-        help="masquerade what this machine's pods send beyond these networks, comma-separated (default: their runtime "
-        "does so)",
+        help="masquerade traffic from local pods that leaves these networks, comma-separated (default: the container "
+        "runtime does this)",
     )
     p.add_argument(
         "--wireguard-key",
         metavar="FILE",
         type=Path,
-        help="private key of this machine: encrypt traffic to the pods on other machines (default: do not)",
+        help="private key of this host: encrypt traffic to the pods on other hosts (default: no encryption)",
     )
-    p.add_argument("--wireguard-port", metavar="PORT", type=int, default=51820, help="UDP port for it (%(default)s)")
+    p.add_argument(
+        "--wireguard-port", metavar="PORT", type=int, default=51820, help="UDP port of WireGuard (%(default)s)"
+    )
     p.add_argument(
         "--cluster-dns",
         metavar="ADDRESS",
@@ -125,7 +127,7 @@ def parser() -> argparse.ArgumentParser:
         "--drain-seconds",
         type=float,
         default=DRAIN_S,
-        help="time that open connections have after SIGTERM (%(default)s)",
+        help="grace period for open connections after SIGTERM (%(default)s)",
     )
     add_flags(p)
     return p
@@ -137,8 +139,8 @@ def main() -> None:
     options = p.parse_args()
     files = (options.client_certificate, options.client_key, options.certificate_authority)
     if any(files) and not all(files):
-        p.error("--client-certificate, --client-key and --certificate-authority go together")
-    networks = [each for flag in (options.service_cidr, options.load_balancer_cidr) for each in flag.split(",") if each]
+        p.error("--client-certificate, --client-key and --certificate-authority must be used together")
+    networks = [cidr for flag in (options.service_cidr, options.load_balancer_cidr) for cidr in flag.split(",") if cidr]
     if options.cluster_dns and options.services:
         p.error("--cluster-dns needs --server or --kubeconfig: names come from the apiserver's objects")
     zone = options.cluster_domain.strip(".").lower()
@@ -161,8 +163,8 @@ def main() -> None:
                 host_ports=options.ingress_host_ports,
                 more_servers=options.apiservers_file,
                 kernel_path=options.kernel_path,
-                pods=[each for each in options.pod_cidr.split(",") if each],
-                near=[each for each in options.pods_masqueraded_beyond.split(",") if each],
+                pods=[cidr for cidr in options.pod_cidr.split(",") if cidr],
+                near=[cidr for cidr in options.pods_masqueraded_beyond.split(",") if cidr],
                 key=Key(options.wireguard_key, options.wireguard_port) if options.wireguard_key else None,
             )
         )

@@ -1,6 +1,6 @@
-"""Tell the link that service addresses are on this machine: announce them, and answer who asks (RFC 826, RFC 5227).
+"""Announces service addresses on the link, and responds to ARP requests for them (RFC 826, RFC 5227).
 
-The kernel answers for every local address, unless ``arp_ignore`` is set. Then it answers only for those of the device.
+The kernel responds for every local address. With ``arp_ignore``, it responds only for the addresses of the device.
 """
 
 import asyncio
@@ -18,11 +18,11 @@ log = logging.getLogger(__name__)
 EVERYBODY = b"\xff" * 6
 ETH_P_ARP, ETH_P_IP, ETHERNET, REQUEST, REPLY = 0x0806, 0x0800, 1, 1, 2
 PACKET = struct.Struct("!HHBBH6s4s6s4s")
-"""Kinds and lengths of the addresses, operation, hardware and IP address of the sender, those of the target."""
+"""Address types and lengths, operation, the sender's hardware and IP addresses, and those of the target."""
 
 
 def devices_of(address: str) -> list[str]:
-    """The devices whose own network has the address."""
+    """The devices whose directly connected network contains the address."""
     devices = []
     for line in ROUTES.read_text().splitlines()[1:]:
         device, destination, gateway, _, _, _, _, mask, *_ = line.split()
@@ -35,9 +35,9 @@ def devices_of(address: str) -> list[str]:
 
 
 def announce(address: str) -> None:
-    """Tell the machines on the link that an address is now here, so that they forget where it was.
+    """Send a gratuitous ARP, so that the hosts on the link update their caches.
 
-    Some systems heed requests only, others replies.
+    Some systems honor only requests, others only replies.
     """
     for device in devices_of(address):
         for operation in (REQUEST, REPLY):
@@ -45,20 +45,20 @@ def announce(address: str) -> None:
 
 
 async def answer(is_here: Callable[[str, bytes], bool]) -> None:
-    """Answer requests that the kernel ignores, until cancelled.
+    """Respond to the requests that the kernel ignores, until cancelled.
 
-    ``is_here`` gets the wanted address of each request, and the hardware address of the sender if that asks everybody.
+    ``is_here`` gets the target address of each request, and the sender's hardware address if it was a broadcast.
     """
     loop = asyncio.get_running_loop()
     with socket.socket(socket.AF_PACKET, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK, socket.htons(ETH_P_ARP)) as link:
-        loop.add_reader(link, _answer_one, link, is_here)
+        loop.add_reader(link, _handle_request, link, is_here)
         try:
             await asyncio.Event().wait()
         finally:
             loop.remove_reader(link)
 
 
-def _answer_one(link: socket.socket, is_here: Callable[[str, bytes], bool]) -> None:
+def _handle_request(link: socket.socket, is_here: Callable[[str, bytes], bool]) -> None:
     try:
         packet, (device, _, kind, *_) = link.recvfrom(PACKET.size)
         *_, operation, mac, sender, _, target = PACKET.unpack(packet)
@@ -66,27 +66,27 @@ def _answer_one(link: socket.socket, is_here: Callable[[str, bytes], bool]) -> N
         return
     if operation != REQUEST or sender == target or kind not in (socket.PACKET_HOST, socket.PACKET_BROADCAST):
         return
-    address, asker = socket.inet_ntoa(target), mac if kind == socket.PACKET_BROADCAST else b""
-    if is_here(address, asker) and _is_ignored(device) and device in devices_of(address):
+    address, requester = socket.inet_ntoa(target), mac if kind == socket.PACKET_BROADCAST else b""
+    if is_here(address, requester) and _is_ignored(device) and device in devices_of(address):
         _send(device, REPLY, address, (mac, sender))
 
 
 def _is_ignored(device: str) -> bool:
     with suppress(OSError):
-        return any((DEVICES / each / "arp_ignore").read_text().strip() != "0" for each in ("all", device))
+        return any((DEVICES / name / "arp_ignore").read_text().strip() != "0" for name in ("all", device))
     return False
 
 
 def _send(device: str, operation: int, address: str, target: tuple[bytes, bytes] | None = None) -> None:
-    """Say that ``address`` is here: to ``target``, or to everybody.
+    """Send an ARP packet for ``address`` to ``target``, or as a broadcast.
 
-    In an announcement the target is the sender itself. Otherwise Linux drops it in the second after an earlier answer.
+    In an announcement the target is the sender itself. Otherwise Linux drops it within a second of an earlier reply.
     """
     try:
         with socket.socket(socket.AF_PACKET, socket.SOCK_DGRAM) as link:
             link.bind((device, ETH_P_ARP))
-            itself = link.getsockname()[4], socket.inet_aton(address)
-            packet = PACKET.pack(ETHERNET, ETH_P_IP, 6, 4, operation, *itself, *(target or itself))
+            sender = link.getsockname()[4], socket.inet_aton(address)
+            packet = PACKET.pack(ETHERNET, ETH_P_IP, 6, 4, operation, *sender, *(target or sender))
             link.sendto(packet, (device, ETH_P_ARP, 0, 0, target[0] if target else EVERYBODY))
     except OSError as err:
         log.info("cannot announce an address", extra={"address": address, "device": device, "cause": str(err)})

@@ -4,11 +4,11 @@ The rules, in the order in which they are applied:
 
 1. A removed backend is *draining*: it keeps its open connections and gets no new ones.
 2. A client with session affinity gets its last backend, unless that is draining or has failed for this connection.
-3. A backend that lately refused a connection, or did not answer, is *suspect*: it is chosen only if no other is left.
+3. A backend that recently refused a connection, or timed out, is *suspect*: it is chosen only if no other is left.
 4. The policy decides among the rest.
 
-A backend that network policies close to the client is never chosen. No backend is closed to itself. If the kernel
-balances, a client that is a backend comes here because it got itself, and is returned to itself.
+A backend whose network policies deny the client is never chosen. A backend never denies itself. If the kernel balances,
+a client that is also a backend arrives here only because the kernel chose the client itself, so it gets itself.
 """
 
 from collections import OrderedDict
@@ -23,11 +23,11 @@ SUSPECT_S = 1.0
 """How long a backend that refused a connection is avoided, seconds. Short: a lasting failure soon makes it unready."""
 
 SILENT_S = 30.0
-"""How long a backend that does not answer is avoided, seconds. Long: each attempt costs a client seconds, and the pods
+"""How long a backend that timed out is avoided, seconds. Long: each attempt costs a client seconds, and the pods
 of a lost node stay ready for most of a minute."""
 
 AFFINITY_CLIENTS_MAX = 65_536
-"""How many clients a listener remembers. Then it forgets the one silent longest: a scan must not fill the memory."""
+"""The maximum number of clients with affinity per listener, so that a scan cannot fill the memory. Eviction is LRU."""
 
 
 class Policy(StrEnum):
@@ -41,7 +41,7 @@ class Policy(StrEnum):
 class Backend(NamedTuple):
     """The address of a pod, to which connections go. (A dataclass would cost the worker process two megabytes.)
 
-    ``closed_to``: the clients that network policies keep away from it.
+    ``closed_to``: the clients that network policies deny access to it.
     """
 
     address: str
@@ -71,7 +71,7 @@ class Balancer:
     def __init__(
         self, clock: Callable[[], float], rng: Random, policy: Policy = Policy.ROUND_ROBIN, affinity_s: float = 0
     ) -> None:
-        """``affinity_s``: how long a silent client keeps its backend, seconds; 0 is no affinity (Service
+        """``affinity_s``: how long an idle client keeps its backend, seconds; 0 is no affinity (Service
         ``sessionAffinityConfig.clientIP.timeoutSeconds``)."""
         self.policy = policy
         self.affinity_s = affinity_s
@@ -83,22 +83,22 @@ class Balancer:
         self._slots: dict[tuple[str, int], Slot] = {}
         self._active: list[Slot] = []
         self._turn = 0
-        self._closed: list[Slot] = []  # those that are closed to some clients
+        self._closed: list[Slot] = []  # the backends that deny some clients
         self._clients: OrderedDict[str, tuple[Slot, float]] = (
             OrderedDict()
-        )  # client -> backend, last heard; oldest first
+        )  # client -> backend, last seen; oldest first
 
     def update(self, backends: Sequence[Backend]) -> None:
         """Set the backends that get new connections; all others drain."""
-        wanted = {(backend.address, backend.port): backend for backend in backends}
+        desired = {(backend.address, backend.port): backend for backend in backends}
         for key, slot in list(self._slots.items()):
-            slot.draining = key not in wanted
+            slot.draining = key not in desired
             if slot.draining and not slot.open:
                 del self._slots[key]
-        for key, backend in wanted.items():
+        for key, backend in desired.items():
             self._slots.setdefault(key, Slot(backend)).backend = backend
         first = not self._active
-        self._active = [self._slots[key] for key in wanted]
+        self._active = [self._slots[key] for key in desired]
         self._closed = [slot for slot in self._active if slot.backend.closed_to]
         self._selves = {slot.backend.address: slot for slot in self._active} if self.returns_selves else {}
         if first and self._active:  # so that the proxies of many nodes do not all begin with the same pod
@@ -115,9 +115,9 @@ class Balancer:
         """
         if self._closed:
             address = number(client)
-            shut = (slot for slot in self._closed if contains(slot.backend.closed_to, address))
-            tried = (*tried, *(slot for slot in shut if slot.backend.address != client))
-        slot = self._remembered(client, tried) if self.affinity_s else self._selves.get(client)
+            denying = (slot for slot in self._closed if contains(slot.backend.closed_to, address))
+            tried = (*tried, *(slot for slot in denying if slot.backend.address != client))
+        slot = self._affinity_slot(client, tried) if self.affinity_s else self._selves.get(client)
         if slot in tried:
             slot = None
         slot = slot or self._choose(tried)
@@ -130,7 +130,7 @@ class Balancer:
         return slot
 
     def closed(self, slot: Slot) -> None:
-        """Record that a connection to ``slot`` has ended."""
+        """Record that a connection to ``slot`` was closed."""
         slot.open -= 1
         backend = slot.backend
         if slot.draining and not slot.open and self._slots.get((backend.address, backend.port)) is slot:
@@ -143,13 +143,13 @@ class Balancer:
         self.closed(slot)
 
     def avoid(self, address: str, port: int) -> None:
-        """Record that a backend did not answer somebody else."""
+        """Record that a connection to a backend timed out outside of this balancer."""
         if (slot := self._slots.get((address, port))) is not None:
             slot.suspect_until = self._clock() + SILENT_S
 
-    def _remembered(self, client: str, tried: Collection[Slot]) -> Slot | None:
-        slot, heard = self._clients.get(client, (None, 0.0))
-        if slot is None or slot.draining or slot in tried or self._clock() - heard > self.affinity_s:
+    def _affinity_slot(self, client: str, tried: Collection[Slot]) -> Slot | None:
+        slot, last_seen = self._clients.get(client, (None, 0.0))
+        if slot is None or slot.draining or slot in tried or self._clock() - last_seen > self.affinity_s:
             return None
         return slot
 
@@ -158,8 +158,8 @@ class Balancer:
         self._clients[client] = (slot, now)
         self._clients.move_to_end(client)
         while self._clients:
-            oldest, (_, heard) = next(iter(self._clients.items()))
-            if len(self._clients) <= AFFINITY_CLIENTS_MAX and now - heard <= self.affinity_s:
+            oldest, (_, last_seen) = next(iter(self._clients.items()))
+            if len(self._clients) <= AFFINITY_CLIENTS_MAX and now - last_seen <= self.affinity_s:
                 break
             del self._clients[oldest]
 

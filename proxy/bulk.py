@@ -29,7 +29,7 @@ class Pipe:
             self.capacity = fcntl.fcntl(self.write_fd, fcntl.F_GETPIPE_SZ)
 
     def fill(self, fd: int) -> int:
-        """Move what ``fd`` has into the pipe. Returns the bytes, 0 at end of file. Raises BlockingIOError, OSError."""
+        """Move data from ``fd`` into the pipe. Returns its size, 0 at EOF. Raises BlockingIOError, OSError."""
         moved = os.splice(fd, self.write_fd, self.capacity, flags=os.SPLICE_F_NONBLOCK | os.SPLICE_F_MOVE)
         self.held += moved
         return moved
@@ -45,7 +45,7 @@ class Pipe:
 
 
 class PipePool:
-    """Lends pipes; keeps a few empty ones."""
+    """A pool that keeps a few empty pipes for reuse."""
 
     def __init__(self) -> None:
         self._idle: list[Pipe] = []

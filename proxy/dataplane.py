@@ -31,12 +31,12 @@ NO_ENDPOINTS = "no ready endpoints: connections are refused"
 
 @dataclass
 class Entry:
-    """A wanted listener and its state. ``error`` is empty while it is open or being opened."""
+    """A desired listener and its state. ``error`` is empty while it is open or being opened."""
 
     key: int
     listener: Listener
     error: str = ""
-    sent: bool = False  # the processes were told to open it, and not to close it since
+    sent: bool = False  # the last message to the processes about this listener was "open"
     retry_s: float = RETRY_S
     retry: asyncio.TimerHandle | None = None
 
@@ -65,11 +65,11 @@ class ListenerStatus:
 
 
 class DataPlane:
-    """The wanted listeners by service, and the processes that serve them. Create it with ``running``."""
+    """The desired listeners by service, and the processes that serve them. Create it with ``running``."""
 
     def __init__(self, on_address: Callable[[str, bool], None], processes: int = 0) -> None:
-        """``on_address(address, wanted)`` is called when an address gets its first listener or loses its last.
-        ``processes``: the largest number of them; 0: one per processor."""
+        """``on_address(address, in_use)`` is called when an address gets its first listener or loses its last.
+        ``processes`` is the maximum number of processes; 0 means one per CPU."""
         self._on_address = on_address
         self._addresses: Counter[str] = Counter()
         self._held: dict[str, set[str]] = {}
@@ -77,22 +77,22 @@ class DataPlane:
         self._entries: dict[int, Entry] = {}
         self._failing: dict[int, Entry] = {}  # those whose address is taken
         self._keys = itertools.count(1)
-        self.workers = Workers(self._greet, self._on_message, processes)
+        self.workers = Workers(self._on_started, self._on_message, processes)
         self.started = asyncio.Event()
         self.on_refusal: Callable[[Listener, str], None] | None = None
-        """Called with a listener and the address of a client whose connection no backend has taken."""
+        """Called with a listener and the address of a client whose connection no backend accepted."""
         self.on_first: Callable[[str], None] | None = None
-        """Called with the address of a backend that has got its first TCP connection of a process."""
+        """Called with the address of a backend when a process makes its first TCP connection to it."""
         self.kernel_counts: Callable[[], Counts] = dict
-        """Returns the connections that the kernel led past the processes."""
+        """Returns the counts of the connections that the kernel forwarded, bypassing the processes."""
 
     def replace(self, service: str, listeners: Iterable[Listener]) -> None:
         """Set the listeners of a service, which has the key ``namespace/name``."""
         entries = self._services.setdefault(service, {})
-        wanted = {listener.endpoint: listener for listener in listeners}
-        for endpoint in entries.keys() - wanted.keys():
+        desired = {listener.endpoint: listener for listener in listeners}
+        for endpoint in entries.keys() - desired.keys():
             self._drop(entries.pop(endpoint))
-        for endpoint, listener in wanted.items():
+        for endpoint, listener in desired.items():
             entry = entries.get(endpoint)
             if entry is None:
                 self._add(entries, listener)
@@ -115,7 +115,7 @@ class DataPlane:
         return set(self._services)
 
     async def status(self) -> list[ListenerStatus]:
-        """Return the state of every wanted listener, in the order of service and address.
+        """Return the state of every desired listener, in the order of service and address.
 
         Each is then open or has an error, because a process handles messages in order.
         """
@@ -132,7 +132,7 @@ class DataPlane:
         self._apply(entry)
 
     def _count(self, address: str, change: int) -> None:
-        """Count the users of an address. Report its first user, and the end of its last."""
+        """Count the users of an address, and report when it gets its first user or loses its last."""
         before = self._addresses.pop(address, 0)
         if before + change:
             self._addresses[address] = before + change
@@ -141,7 +141,7 @@ class DataPlane:
 
     def _apply(self, entry: Entry) -> None:
         listener = entry.listener
-        self._forget_retry(entry)
+        self._cancel_retry(entry)
         if listener.protocol not in ("TCP", "UDP"):
             entry.error = f"{listener.protocol} is not served"
         elif not listener.backends:
@@ -169,19 +169,19 @@ class DataPlane:
         self.workers.open(message)
 
     def _close(self, entry: Entry) -> None:
-        entry.sent = False  # close it in any case: a late response may have misled us about its state
+        entry.sent = False  # always close it: a late response may have left its recorded state wrong
         self.workers.close(entry.key)
         for other in list(self._failing.values()):  # its address is free again: others may need it
             if other.listener.port == entry.listener.port:
                 self._apply(other)
 
     def _drop(self, entry: Entry) -> None:
-        self._forget_retry(entry)
+        self._cancel_retry(entry)
         del self._entries[entry.key]
         self._close(entry)
         self._count(entry.listener.address, -1)
 
-    def _forget_retry(self, entry: Entry) -> None:
+    def _cancel_retry(self, entry: Entry) -> None:
         self._failing.pop(entry.key, None)
         if entry.retry is not None:
             entry.retry.cancel()
@@ -190,14 +190,14 @@ class DataPlane:
     def _failed(self, entry: Entry, cause: str) -> None:
         listener = entry.listener
         entry.error = f"cannot listen on {host_port(listener.address, listener.port)}: {cause}"
-        facts = {"service": f"{listener.namespace}/{listener.service}", "cause": entry.error, "retry_s": entry.retry_s}
-        log.warning("listener is not open", extra=facts)
+        fields = {"service": f"{listener.namespace}/{listener.service}", "cause": entry.error, "retry_s": entry.retry_s}
+        log.warning("listener is not open", extra=fields)
         self._failing[entry.key] = entry
         entry.retry = asyncio.get_running_loop().call_later(entry.retry_s, self._retry, entry)
         entry.retry_s = min(entry.retry_s * 2, RETRY_S_MAX)
 
     def _retry(self, entry: Entry) -> None:
-        self._forget_retry(entry)
+        self._cancel_retry(entry)
         self._open(entry)
 
     def _on_message(self, message: dict[str, Any]) -> None:
@@ -217,19 +217,19 @@ class DataPlane:
             entry.error, entry.retry_s = "", RETRY_S
 
     def note_first(self, address: str) -> None:
-        """A backend has got its first TCP connection."""
+        """Report that a backend has received its first TCP connection."""
         if self.on_first is not None:
             self.on_first(address)
 
     def avoid(self, listener: End, backend: End) -> None:
-        """Let the processes avoid a backend for a while, since the kernel got no answer from it."""
-        asked = (str(listener[0]), listener[1])
+        """Make the processes avoid a backend for a while, because a connection through the kernel timed out."""
+        destination = (str(listener[0]), listener[1])
         for entry in self._entries.values():
-            if (entry.listener.address, entry.listener.port) == asked:
+            if (entry.listener.address, entry.listener.port) == destination:
                 message = {"op": "avoid", "id": entry.key, "address": str(backend[0]), "port": backend[1]}
                 self.workers.tell(message)
 
-    def _greet(self) -> None:
+    def _on_started(self) -> None:
         for entry in self._entries.values():
             entry.sent = False
             self._apply(entry)
@@ -240,7 +240,7 @@ class DataPlane:
 async def running(
     grace_s: float, on_address: Callable[[str, bool], None], processes: int = 0
 ) -> AsyncIterator[DataPlane]:
-    """Run a data plane for the length of the block. Afterwards open connections have ``grace_s`` seconds to finish."""
+    """Run a data plane for the duration of the block. Afterwards open connections have ``grace_s`` seconds to drain."""
     plane = DataPlane(on_address, processes)
     async with asyncio.TaskGroup() as tasks:
         supervisor = tasks.create_task(plane.workers.run(), name="data-plane")
@@ -263,15 +263,15 @@ def _with(counts: Counts, status: ListenerStatus) -> ListenerStatus:
     listener = status.listener
     if not listener.by_kernel:
         return status
-    asked = (PROTOCOLS[listener.protocol], ranges.number(listener.address), listener.port)
-    by_backend = counts.get(asked, {})
+    destination = (PROTOCOLS[listener.protocol], ranges.number(listener.address), listener.port)
+    by_backend = counts.get(destination, {})
 
     def sum_up(backend: BackendStatus) -> BackendStatus:
         total, is_open = by_backend.get((ranges.number(backend.address), backend.port), (0, 0))
         return replace(backend, total=backend.total + total, open=backend.open + is_open)
 
     accepted = status.accepted + sum(total for total, _ in by_backend.values())
-    return replace(status, accepted=accepted, backends=[sum_up(each) for each in status.backends])
+    return replace(status, accepted=accepted, backends=[sum_up(backend) for backend in status.backends])
 
 
 def _status(entry: Entry, report: dict[str, Any] | None) -> ListenerStatus:

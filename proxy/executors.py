@@ -1,4 +1,4 @@
-"""Give each listener of a plan to its executors: the userspace proxy, and the kernel if it can do the same.
+"""Assigns each listener to its executors: the userspace proxy, and also the kernel if it supports the listener.
 
 The proxy (``dataplane.py``) listens on every service address and applies every rule of ``balancer.py``. The kernel
 (``kerneltable.py``) takes connections before they reach the proxy, but only for listeners that pass the lists below.
@@ -33,7 +33,7 @@ KERNEL_CAN_FOR_PODS: Abilities = {
     "address": lambda address: ":" not in address and address != ANY_IPV4,
     "policy": lambda policy: policy in (Policy.ROUND_ROBIN, Policy.RANDOM),
     # The packet filter enforces network policies, but it cannot choose the backend that is open to a client.
-    "backends": lambda backends: len({each.closed_to for each in backends}) == 1,
+    "backends": lambda backends: len({backend.closed_to for backend in backends}) == 1,
 }
 KERNEL_CAN_FOR_OUTSIDE: Abilities = {
     **KERNEL_CAN_FOR_PODS,
@@ -47,13 +47,13 @@ KERNEL_CAN_OF_BACKENDS = frozenset({"address", "port", "pod", "node", "closed_to
 
 def kernel_can(listener: Listener, pods: Ranges) -> bool:
     """Whether the kernel can execute this listener. ``pods``: the ranges of all pods of the cluster. Pure."""
-    abilities = KERNEL_CAN_FOR_OUTSIDE if listener.from_outside else KERNEL_CAN_FOR_PODS
+    capabilities = KERNEL_CAN_FOR_OUTSIDE if listener.from_outside else KERNEL_CAN_FOR_PODS
     for field in fields(listener):
         value = getattr(listener, field.name)
-        if not (abilities[field.name](value) if field.name in abilities else value == field.default):
+        if not (capabilities[field.name](value) if field.name in capabilities else value == field.default):
             return False
     return all(
-        # A pod may need another source address, or a hole in a firewall, to reach a backend that is no pod.
+        # A pod may need another source address, or a firewall exception, to reach a backend that is not a pod.
         _is_supported(backend) and (listener.from_outside or ranges.contains(pods, ranges.number(backend.address)))
         for backend in listener.backends
     )
@@ -65,7 +65,7 @@ def _is_supported(backend: Backend) -> bool:
 
 
 class Executor(Protocol):
-    """Leads connections to backends."""
+    """Forwards connections to backends."""
 
     def replace(self, service: str, listeners: Iterable[Listener]) -> None:
         """Set the listeners of the service ``namespace/name``."""
@@ -82,16 +82,19 @@ class Executors:
 
     def replace(self, service: str, plan: Sequence[Listener]) -> None:
         """Set the listeners of a service."""
-        for each in self._plans.pop(service, ()):
-            if self._owners.get((each.from_outside, each.endpoint)) == service:
-                del self._owners[each.from_outside, each.endpoint]
+        for listener in self._plans.pop(service, ()):
+            if self._owners.get((listener.from_outside, listener.endpoint)) == service:
+                del self._owners[listener.from_outside, listener.endpoint]
         if plan:
             self._plans[service] = plan
-        divided = [replace(each, by_kernel=True) if self._gives_to_kernel(service, each) else each for each in plan]
-        self.kernel.replace(service, [each for each in divided if each.by_kernel])
-        self.proxy.replace(service, [each for each in divided if not each.from_outside])
+        divided = [
+            replace(listener, by_kernel=True) if self._assign_to_kernel(service, listener) else listener
+            for listener in plan
+        ]
+        self.kernel.replace(service, [listener for listener in divided if listener.by_kernel])
+        self.proxy.replace(service, [listener for listener in divided if not listener.from_outside])
 
-    def _gives_to_kernel(self, service: str, listener: Listener) -> bool:
+    def _assign_to_kernel(self, service: str, listener: Listener) -> bool:
         is_allowed = listener.from_outside or (self.kernel.serves_pods and bool(self.kernel.clients))
         return (
             is_allowed
@@ -100,32 +103,32 @@ class Executors:
         )
 
     def place(self, clients: Sequence[str], others: Iterable[str]) -> None:
-        """Set the ranges of this machine's pods, and of all other pods."""
+        """Set the ranges of this host's pods, and of all other pods."""
         before = self.kernel.clients, self._pods
         self.kernel.place(clients)
-        self._pods = ranges.union(each for cidr in (*clients, *others) for each in ranges.network(cidr))
+        self._pods = ranges.union(span for cidr in (*clients, *others) for span in ranges.network(cidr))
         if (self.kernel.clients, self._pods) != before:
-            self._divide_again()
+            self._reassign()
 
     def keep(self) -> None:
-        """Write the changes to the kernel. If it refuses, the proxy takes the connections of pods from now on."""
+        """Write the changes to the kernel. If that fails, the proxy handles the connections of pods from now on."""
         try:
             self.kernel.keep()
         except NetlinkError as err:
-            facts = {"cause": f"cannot {err.filename}: {err.strerror}"}
+            details = {"cause": f"cannot {err.filename}: {err.strerror}"}
             if self.kernel.serves_pods:
-                log.warning("the kernel cannot balance services: the proxy serves all connections", extra=facts)
+                log.warning("the kernel cannot balance services: the proxy serves all connections", extra=details)
                 self.kernel.serves_pods = False
-                self._divide_again()
+                self._reassign()
                 self.keep()
             else:
-                log.error("pods do not see the addresses of clients from outside", extra=facts)
+                log.error("pods do not see the addresses of external clients", extra=details)
 
     def renew(self) -> None:
-        """Write the kernel's table again, after somebody flushed it."""
+        """Write the kernel's table again, after another program flushed it."""
         if self.kernel.forget():
             self.keep()
 
-    def _divide_again(self) -> None:
+    def _reassign(self) -> None:
         for service, plan in list(self._plans.items()):
             self.replace(service, plan)

@@ -1,4 +1,4 @@
-"""Let packets for our listeners pass the firewalls of other programs.
+"""Lets packets for the proxy's listeners pass the firewalls of other programs.
 
 Each socket that listens for a service has a mark, and one rule copies it to the packets for that socket. So no other
 process of the node becomes reachable. In nft's own language::
@@ -30,7 +30,7 @@ POD = "10.244.0.2"
 
 
 def table_of(services: Sequence[str], kind: str) -> str:
-    """Return the name of a table of ours. It contains the first network of services: clusters may share a machine."""
+    """Return the name of a proxy table. It contains the first service network, because clusters may share a host."""
     name = services[0].partition("/")[0] if services else "0"
     return f"knarr_{kind}_{name.replace('.', '_').replace(':', '_')}"
 
@@ -73,7 +73,7 @@ class ServiceFilter:
         self._socket = Netlink(NETLINK_NETFILTER)
         self._firewall = kernel.Firewall(_owner(services), self._socket)
         self.others: dict[str, Callable[[], None]] = {}
-        """More tables of ours, each with a function to call when the table is missing: somebody may have flushed it."""
+        """The proxy's other tables, each with a function that restores it after another program has flushed it."""
 
     def __enter__(self) -> Self:
         self._check_logged()
@@ -83,17 +83,17 @@ class ServiceFilter:
         try:
             _remove(self._socket, self._services)
         except NetlinkError as err:
-            log.warning("cannot remove our firewall rules", extra={"cause": f"cannot {err.filename}: {err.strerror}"})
+            log.warning("cannot remove the firewall rules", extra={"cause": f"cannot {err.filename}: {err.strerror}"})
         self._socket.close()
 
     async def keep(self) -> None:
-        """Restore the table and the rules whenever others change the packet filter. Runs until cancelled."""
+        """Restore the table and the rules whenever another program changes the packet filter. Runs until cancelled."""
         await kernel.follow([self._table, *self.others], self._keep)
 
     async def _keep(self) -> None:
-        there = await asyncio.to_thread(self._check_logged)
+        existing = await asyncio.to_thread(self._check_logged)
         for table, renew in self.others.items():
-            if table not in there:
+            if table not in existing:
                 renew()
 
     def _check_logged(self) -> set[str]:
@@ -107,11 +107,11 @@ class ServiceFilter:
             return set(self.others)
 
     def _check(self) -> set[str]:
-        there = {table.name for table in ruleset.tables(self._socket.request(nft.dump(nft.GETTABLE)))}
-        if self._table not in there:
+        existing = {table.name for table in ruleset.tables(self._socket.request(nft.dump(nft.GETTABLE)))}
+        if self._table not in existing:
             self._socket.request(*replace_table(self._table))
         services = [network.partition("/")[0] for network in self._services] or [packets.WORLD]
         bridges, uplink = kernel.pod_bridges(), kernel.uplink()
-        asked = (packets.of_services(bridge, POD, each, uplink) for bridge in bridges for each in services)
-        self._firewall.open([packet for each in asked for packet in each])
-        return there
+        samples = (packets.of_services(bridge, POD, address, uplink) for bridge in bridges for address in services)
+        self._firewall.open([packet for group in samples for packet in group])
+        return existing

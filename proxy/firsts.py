@@ -1,8 +1,8 @@
-"""Report when a pod has got its first connection, by an event about it: the time line of ``ctl trace`` ends with it.
+"""Records an event when a pod receives its first connection. The timeline of ``ctl trace`` ends with this event.
 
-The data plane and the ingress notice the first connection of each backend. A pod may have several services, and gets
-connections from many nodes, but has one event, whose name follows from the pod. Pods that were there before this proxy
-may have had connections before, and get none.
+The data plane and the ingress detect the first connection to each backend. A pod may have several services and receive
+connections from many nodes, but it has only one event, whose name is derived from the pod. Pods that predate this proxy
+may have had earlier connections, so they get no event.
 """
 
 import asyncio
@@ -23,10 +23,10 @@ log = logging.getLogger(__name__)
 REPORTED_MAX = 4096
 QUEUE_MAX = 100
 PAUSE_S = 0.2
-"""Between two events, seconds. Where many pods start at once, most get none: nobody follows them one by one."""
+"""The delay between two events, in seconds. If many pods start at once, most get none: they are not traced singly."""
 
 LATER_S = 1.0
-"""Pause before an unknown address is looked up again, seconds."""
+"""The delay before an unknown address is looked up again, in seconds."""
 
 
 class FirstConnections:
@@ -40,17 +40,20 @@ class FirstConnections:
         self._wake = asyncio.Event()
 
     def begin(self, slices: Iterable[EndpointSlice]) -> None:
-        """Report no connections to the pods of these, which were there before."""
-        self._old = frozenset(end.targetRef.uid for each in slices for end in each.endpoints)
+        """Ignore connections to the pods in these slices, which predate this proxy."""
+        self._old = frozenset(endpoint.targetRef.uid for item in slices for endpoint in item.endpoints)
 
     def note(self, address: str, time_s: float = 0) -> None:
-        """A connection to the pod at ``address`` was made just now, or at ``time_s``; perhaps its first."""
+        """Record a connection, possibly the first, to the pod at ``address``. ``time_s`` defaults to now."""
         if self._old is None:
             return
         targets = (
-            end.targetRef for each in self._slices_at(address) for end in each.endpoints if address in end.addresses
+            endpoint.targetRef
+            for item in self._slices_at(address)
+            for endpoint in item.endpoints
+            if address in endpoint.addresses
         )
-        pod = next((each for each in targets if each.kind == "Pod" and each.uid), None)
+        pod = next((target for target in targets if target.kind == "Pod" and target.uid), None)
         if pod is None and not time_s:  # the backend is known from Endpoints, which may come before the slices
             asyncio.get_running_loop().call_later(LATER_S, self.note, address, time.time())
         if pod is None or pod.uid in self._old or pod.uid in self._reported or len(self._queue) >= QUEUE_MAX:

@@ -1,6 +1,6 @@
-"""Tell load balancers whether this machine has pods of a service, at the service's ``healthCheckNodePort``.
+"""Serves ``healthCheckNodePort``, which reports to load balancers whether this host has pods of a service.
 
-The answers are those of kube-proxy: 200 with a ready pod, 503 without, and JSON that says how many there are.
+The responses are those of kube-proxy: 200 with a ready pod, 503 without, and a JSON body with the number of pods.
 """
 
 import asyncio
@@ -20,7 +20,7 @@ EVERYWHERE = "0.0.0.0"
 
 @dataclass
 class Port:
-    """An open port. ``pods``: how many ready pods of the service are on this machine."""
+    """An open port. ``pods`` is the number of ready pods of the service on this host."""
 
     service: str
     pods: int
@@ -50,7 +50,7 @@ class HealthPorts:
                     writer.write(response(service, self._ports[number].pods))
                     await writer.drain()
             except (TimeoutError, OSError, KeyError, asyncio.IncompleteReadError, asyncio.LimitOverrunError):
-                pass  # the client is gone or speaks no HTTP, or the port was closed meanwhile
+                pass  # the client disconnected or does not speak HTTP, or the port was closed in the meantime
             finally:
                 writer.close()
 

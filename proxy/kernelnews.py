@@ -1,4 +1,4 @@
-"""Read the packets that the kernel's table for services logs (``kernelpath.py``). Pure."""
+"""Parses the packets that the kernel's service table logs through NFLOG (``kernelpath.py``). Pure."""
 
 from dataclasses import dataclass, replace
 from ipaddress import IPv4Address
@@ -19,7 +19,7 @@ class First:
 
 @dataclass(frozen=True)
 class Silence:
-    """A pod did not answer this client, or its port is closed. ``protocol`` is the number of the IP protocol.
+    """A pod did not respond to this client, or its port is closed. ``protocol`` is the number of the IP protocol.
     ``server`` is the service or, if ``is_translated``, the pod."""
 
     protocol: int
@@ -29,13 +29,13 @@ class Silence:
 
 
 def read(packet: bytes) -> First | Silence | None:
-    """Return what the packet tells. It begins with its IP header."""
+    """Return the event that a logged packet indicates. The packet begins with its IP header."""
     if len(packet) < 20 or packet[0] >> 4 != 4:
         return None
     protocol, source, content = packet[9], IPv4Address(packet[12:16]), packet[(packet[0] & 0xF) * 4 :]
-    if protocol == ICMP:  # it contains the beginning of the packet that it is about
-        about = read(content[ICMP_HEADER_BYTES:])
-        return replace(about, is_translated=True) if isinstance(about, Silence) else None
+    if protocol == ICMP:  # it contains the beginning of the packet that caused it
+        original = read(content[ICMP_HEADER_BYTES:])
+        return replace(original, is_translated=True) if isinstance(original, Silence) else None
     if len(content) < 8:
         return None
     if protocol == TCP and len(content) > 13 and content[13] & TCP_ACK:

@@ -1,20 +1,20 @@
 """The nftables table with which the kernel executes listeners. Pure.
 
-The kernel translates the destination of these connections: they do not pass the proxy, and the called pod sees the
-client's address. The clients are the pods of this machine, and those from outside for ``externalTrafficPolicy: Local``.
-The proxy listens on the same addresses and takes what the kernel leaves to it. In nft's own language::
+The kernel translates the destination of these connections: they bypass the proxy, and the backend pod sees the client's
+address. The clients are the pods of this host, and external clients for ``externalTrafficPolicy: Local``. The proxy
+listens on the same addresses and handles what the kernel does not. In nft syntax::
 
     table inet knarr_pods_10_96_0_0 {
         map services { type ipv4_addr . inet_proto . inet_service : verdict }    # to the chain of a listener
-        map outside, nodeports                                                   # the same for clients from outside
+        map outside, nodeports                                                   # the same for external clients
         map backends0 { type mark . mark : ipv4_addr . inet_service }            # turn . chain's number
-        set selves   { type mark . mark . ipv4_addr }                            # the same with the client, if it is it
-        set refused  { type ipv4_addr . inet_service; timeout 5s }               # a client whose pod did not answer
+        set selves   { type mark . mark . ipv4_addr }                            # turn . chain's number . its backend
+        set refused  { type ipv4_addr . inet_service; timeout 5s }               # a client whose pod did not respond
         set fresh    { type ipv4_addr }                                          # pods without a connection yet
 
         chain prerouting  { type nat hook prerouting priority dstnat - 5
                             meta nfproto != ipv4 accept
-                            ip saddr != @clients jump from_outside               # not a pod of this machine
+                            ip saddr != @clients jump from_outside               # not a pod of this host
                             ip saddr . th sport @refused accept                  # the proxy tries the other pods
                             ip daddr . meta l4proto . th dport vmap @services }
         chain service7    { numgen inc mod 2 . 7 . ip saddr != @selves  dnat to the same in @backends7 }
@@ -39,21 +39,22 @@ The proxy listens on the same addresses and takes what the kernel leaves to it. 
                             snat to ip saddr }                                   # pods see each other's own addresses
     }
 
-LISTENER stands for what the client asked for: address, protocol and port before the translation. The rules about pods
-that do not answer are for the same clients only, since those of other machines never come to the proxy.
+LISTENER stands for the original destination: address, protocol and port before the translation. The rules for pods that
+do not respond apply only to local clients, because the clients on other hosts never reach this proxy.
 
-**A pod that refuses** costs nobody a connection. The chain ``forward`` spoils the refusal: its acknowledgement does not
-fit, so Linux ignores it and at once (from 5.7 on) repeats its first packet. That one goes to the proxy, which tries the
-other pods. kube-proxy passes the refusal on; docs/packets.md has the measurement that compares the two.
+**A pod that refuses** causes no failed connection. The chain ``forward`` corrupts the acknowledgement number of the
+reset, so Linux ignores it and immediately (from 5.7 on) retransmits its SYN. That SYN goes to the proxy, which tries
+the other pods. kube-proxy forwards the reset; docs/packets.md has the measurement that compares the two.
 
-**A pod that does not answer** is passed over, too. A client repeats its first packet after a second. The proxy reads it
-in the log and deletes the connection from the kernel's memory, so that the next repetition comes to the proxy. The same
-happens to the next datagram of a UDP client whose pod has closed the port.
+**A pod that does not respond** is also skipped. A client retransmits its SYN after a second. The proxy reads it from
+the log and deletes the conntrack entry, so that the next retransmission reaches the proxy. The same happens to the next
+datagram of a UDP client whose pod has closed the port.
 
-**An invalid packet**, such as a segment that comes very late, is not translated. Its receiver, the client or the proxy,
-would not know the connection and answer with a reset that ends it. So such packets are dropped, as kube-proxy does.
+**An invalid packet**, such as a segment that arrives very late, is not translated. Its receiver, the client or the
+proxy, would not know the connection and would respond with a reset. So such packets are dropped, as kube-proxy does.
 
-**A pod that calls itself** by its service must not see its own address as the client's. So the proxy connects it.
+**A pod that calls itself** through its service (hairpin) must not see its own address as the client's. So the proxy
+handles that connection.
 """
 
 import struct
@@ -73,18 +74,18 @@ from proxy.policy.ruleset import ACCEPT, ADDRESS, ANY, DROP, NODEPORT, PROTOCOLS
 from proxy.services import Listener
 
 BEFORE_OTHERS = 5
-"""How far before the usual priority our chains run: Docker's and the host ports' rules take local addresses, too."""
+"""How far before the usual priority these chains run: Docker's and the host ports' rules also match local addresses."""
 
 DSTNAT, SRCNAT = -100, 100
 REFUSED_S = 5.0
-"""How long the proxy takes the connections of a client's port after a pod has refused one, seconds."""
+"""How long the proxy handles the connections from a client's port after a pod has refused one, in seconds."""
 
 COUNTED_S = 86_400.0
-"""After so long without a connection the count of a pod begins again, seconds. So pods that are gone take no memory."""
+"""How long a pod's counter is kept without a connection, in seconds. This frees the memory of deleted pods."""
 
 BACKENDS = tuple(f"backends{number}" for number in range(16))
-"""For each rule that uses a map, the kernel looks at all of its elements. So 5,000 services would take it 6 s with one
-map, and take 1 s with these."""
+"""For each rule that uses a map, the kernel checks all of its elements. So loading 5,000 services would take 6 s with
+one map, and takes 1 s with these."""
 
 NAMES = CLIENTS, NEAR, SERVICES, OUTSIDE, NODEPORTS, LISTENERS, SELVES, REFUSED, COUNTS, FRESH, *_ = (
     "clients", "near", "services", "outside", "nodeports", "listeners", "selves", "refused", "counts",
@@ -92,7 +93,7 @@ NAMES = CLIENTS, NEAR, SERVICES, OUTSIDE, NODEPORTS, LISTENERS, SELVES, REFUSED,
 )  # fmt: skip
 NUMBERS = {name: at for at, name in enumerate(NAMES, 1)}
 SLOTS = 256
-"""Clients with session affinity are spread over so many numbers. When a pod goes, only its numbers move."""
+"""Clients with session affinity are hashed to this many slots. When a pod is removed, only its slots move."""
 
 MULTICAST = "224.0.0.0/4"
 DYNAMIC_MAX = 65_536
@@ -115,8 +116,8 @@ class Part:
     @property
     def asked(self) -> tuple[int, int, int]:
         """Protocol, address and port, as numbers."""
-        each = self.listener
-        return PROTOCOLS[each.protocol], ranges.number(each.address), each.port
+        listener = self.listener
+        return PROTOCOLS[listener.protocol], ranges.number(listener.address), listener.port
 
     @property
     def targets(self) -> set[tuple[int, int]]:
@@ -136,26 +137,30 @@ class Part:
     @property
     def entry(self) -> tuple[str, bytes]:
         """The verdict map that leads to its chain, and its key there."""
-        each = self.listener
-        port = nft.protocol(PROTOCOLS[each.protocol]) + nft.port(each.port)
-        if each.address == ANY:
+        listener = self.listener
+        port = nft.protocol(PROTOCOLS[listener.protocol]) + nft.port(listener.port)
+        if listener.address == ANY:
             return NODEPORTS, port
-        return OUTSIDE if each.from_outside else SERVICES, nft.ipv4(each.address) + port
+        return OUTSIDE if listener.from_outside else SERVICES, nft.ipv4(listener.address) + port
 
     def rules(self) -> Iterator[list[bytes]]:
-        """Choose a backend, and lead the connection there. A pod that gets itself goes on to the proxy."""
-        each = self.listener
-        if each.affinity_s:
+        """Choose a backend, and forward the connection to it. A pod that is balanced to itself goes to the proxy."""
+        listener = self.listener
+        if listener.affinity_s:
             turn = [nft.load_ipv4("source", nft.R2), nft.hash_of(nft.R2, 4, SLOTS, nft.R2)]
         else:
-            turn = [nft.choose(len(each.backends), nft.R2, each.policy is Policy.RANDOM)]
+            turn = [nft.choose(len(listener.backends), nft.R2, listener.policy is Policy.RANDOM)]
         turn.append(nft.load(struct.pack("=I", self.number), nft.R3))
         translate = [nft.lookup(self.map, NUMBERS[self.map], nft.R2, nft.R4), nft.dnat(nft.R4, nft.R5)]
-        if not each.from_outside:
+        if not listener.from_outside:
             yield [*turn, nft.load_ipv4("source", nft.R4), _is_in(SELVES, nft.R2, is_in=False), *translate]
             return
-        allowed = [_match_network("source", cidr) for cidr in each.sources if ":" not in cidr] if each.sources else [[]]
-        yield from ([*source, *turn, *translate] for source in allowed if each.backends)
+        allowed = (
+            [_match_network("source", cidr) for cidr in listener.sources if ":" not in cidr]
+            if listener.sources
+            else [[]]
+        )
+        yield from ([*source, *turn, *translate] for source in allowed if listener.backends)
         yield [DROP]
 
     def elements(self) -> Iterator[tuple[str, bytes, bytes]]:
@@ -170,10 +175,10 @@ class Part:
                 yield SELVES, turn + address, b""
 
     def _turns(self) -> Sequence[Backend]:
-        """The backend for each turn. Another number begins with another one: many machines have such a table."""
+        """The backend for each turn, rotated by the chain's number, because many hosts have such a table."""
         backends = self.listener.backends
         if self.listener.affinity_s and backends:
-            by_name = {f"{each.address}:{each.port}": each for each in backends}
+            by_name = {f"{backend.address}:{backend.port}": backend for backend in backends}
             return [by_name[machine_for(str(slot), by_name)] for slot in range(SLOTS)]
         first = self.number % (len(backends) or 1)
         return [*backends[first:], *backends[:first]]
@@ -181,9 +186,9 @@ class Part:
 
 def add(table: str, parts: Sequence[Part], fresh: Iterable[str]) -> Iterator[Request]:
     """Create these parts. ``fresh``: the addresses of backends that are new."""
-    for name, elements in _by_set(each for part in parts for each in part.elements()):
+    for name, elements in _by_set(element for part in parts for element in part.elements()):
         yield from nft.add_values(table, name, elements)
-    yield from nft.add_values(table, FRESH, {nft.ipv4(each): b"" for each in fresh}, is_new=False)
+    yield from nft.add_values(table, FRESH, {nft.ipv4(address): b"" for address in fresh}, is_new=False)
     for part in parts:
         yield nft.add_chain(table, part.chain)
         yield from (nft.add_rule(table, part.chain, *rule) for rule in part.rules())
@@ -193,7 +198,7 @@ def add(table: str, parts: Sequence[Part], fresh: Iterable[str]) -> Iterator[Req
 
 def remove(table: str, parts: Sequence[Part]) -> Iterator[Request]:
     """Remove these parts."""
-    for name, keys in _by_set(each for part in parts for each in ((*part.entry, b""), *part.elements())):
+    for name, keys in _by_set(element for part in parts for element in ((*part.entry, b""), *part.elements())):
         yield from nft.delete_values(table, name, keys)
     yield from (nft.delete_chain(table, part.chain) for part in parts)
 
@@ -208,23 +213,23 @@ def _by_set(elements: Iterable[tuple[str, bytes, Any]]) -> Iterable[tuple[str, d
 def counted(key: bytes) -> tuple[tuple[int, int, int], tuple[int, int]]:
     """Decode a key of the set ``counts``: protocol, address and port of the listener; address and port of the pod."""
     address, protocol, port, pod, pod_port = (key[at : at + 4] for at in range(0, 20, 4))
-    asked = protocol[0], int.from_bytes(address), int.from_bytes(port[:2])
-    return asked, (int.from_bytes(pod), int.from_bytes(pod_port[:2]))
+    destination = protocol[0], int.from_bytes(address), int.from_bytes(port[:2])
+    return destination, (int.from_bytes(pod), int.from_bytes(pod_port[:2]))
 
 
 def log_group(table: str) -> int:
-    """The group to which the table logs packets: clusters may share a machine."""
+    """The NFLOG group of the table. It depends on the table's name, because clusters may share a host."""
     return zlib.crc32(table.encode()) & 0xFFFF
 
 
 def create(
     table: str, clients: Sequence[str], near: Sequence[str], serves_pods: bool, sees_bridges: bool
 ) -> Iterator[Request]:
-    """Create the table, without listeners. ``clients``: the ranges of this machine's pods.
+    """Create the table, without listeners. ``clients`` are the ranges of this host's pods.
 
-    If there are ranges in ``near``, the pods keep their addresses only towards these, and get the machine's otherwise.
-    Our own runtime does that itself. Without ``sees_bridges`` the answer of a pod to another one on its bridge would
-    not pass the kernel's translation. Such pods see the machine's address.
+    If there are ranges in ``near``, the pods keep their addresses only towards these, and are masqueraded otherwise.
+    knarr's runtime does that itself. Without ``sees_bridges``, a pod's reply to another pod on its bridge would bypass
+    the kernel's translation. Such pods see the host's address.
     """
     first, source = nft.R0, nft.load_ipv4("source", nft.R0)
     yield nft.add_table(table)
@@ -252,13 +257,13 @@ def create(
 
 
 def _chains_for_pods(table: str, clients: Sequence[str], sees_bridges: bool) -> list[Request]:
-    """Count the connections of pods, and pass over backends that fail."""
+    """Count the connections of pods, and skip backends that fail."""
     first, log = nft.R0, nft.log_packet(log_group(table))
-    is_ours = [*nft.load_asked(first), _is_in(LISTENERS, first)]
+    matches_listener = [*nft.load_asked(first), _is_in(LISTENERS, first)]
     to_client = [nft.load_ipv4("destination", first), _is_in(CLIENTS, first)]
     from_client = [nft.load_ipv4("source", first), _is_in(CLIENTS, first), nft.load_source_port(nft.R1)]
     refused = nft.remember(REFUSED, NUMBERS[REFUSED], first, REFUSED_S)
-    # In a user namespace no rule may change a packet. Without the refusal, the client tries again after a second.
+    # In a user namespace no rule may change a packet. The reset is dropped, and the client retries after a second.
     spoil = [DROP] if RIGHTS.is_confined else nft.spoil_acknowledgement()
     invalid = [*nft.match_invalid(), *nft.match_ipv4()]
     return [
@@ -267,12 +272,12 @@ def _chains_for_pods(table: str, clients: Sequence[str], sees_bridges: bool) -> 
             "forward",
             ("filter", nft.FORWARD, 0),
             [*invalid, *to_client, DROP],
-            [*nft.match_refusal(), *is_ours, *to_client, nft.load_port(nft.R1), refused, *spoil],
+            [*nft.match_refusal(), *matches_listener, *to_client, nft.load_port(nft.R1), refused, *spoil],
             [
                 *nft.match_flags(nft.TCP_SYN | nft.TCP_ACK, nft.TCP_SYN | nft.TCP_ACK),
                 *(nft.load_ipv4("source", first), _is_in(FRESH, first), *nft.match_dnatted(), log),
             ],
-            [*nft.match_closed_port(), *is_ours, *to_client, nft.load_refused_port(nft.R1), refused, log],
+            [*nft.match_closed_port(), *matches_listener, *to_client, nft.load_refused_port(nft.R1), refused, log],
         ),
         *_base_chain(
             table,
@@ -281,12 +286,12 @@ def _chains_for_pods(table: str, clients: Sequence[str], sees_bridges: bool) -> 
             [*invalid, *from_client, *DESTINATION, _is_in(LISTENERS, first), DROP],
             [
                 *(*nft.match_new(), *nft.match_flags(nft.TCP_SYN | nft.TCP_ACK, nft.TCP_SYN), *nft.match_dnatted()),
-                *(*is_ours, *from_client, refused, log, DROP),
+                *(*matches_listener, *from_client, refused, log, DROP),
             ],
         ),
         nft.add_chain(table, "served"),
         *(nft.add_rule(table, "served", *rule) for rule in _served(clients, sees_bridges)),
-        nft.add_rule(table, "postrouting", *nft.match_dnatted(), *is_ours, nft.verdict(nft.JUMP, "served")),
+        nft.add_rule(table, "postrouting", *nft.match_dnatted(), *matches_listener, nft.verdict(nft.JUMP, "served")),
     ]
 
 
@@ -294,7 +299,7 @@ def _sets(table: str, clients: Sequence[str], near: Sequence[str]) -> Iterator[R
     pair = (nft.TYPE_MARK, nft.TYPE_MARK)
     for name, cidrs in ((CLIENTS, clients), (NEAR, (*near, MULTICAST))):
         yield nft.add_address_set(table, name, NUMBERS[name])
-        yield from nft.add_ranges(table, name, ranges.union(each for cidr in cidrs for each in ranges.network(cidr)))
+        yield from nft.add_ranges(table, name, ranges.union(span for cidr in cidrs for span in ranges.network(cidr)))
     for name, key in ((SERVICES, LISTENER), (OUTSIDE, LISTENER), (NODEPORTS, NODEPORT)):
         yield nft.add_verdict_map(table, name, NUMBERS[name], key)
     yield nft.add_set(table, LISTENERS, NUMBERS[LISTENERS], LISTENER)
@@ -306,7 +311,7 @@ def _sets(table: str, clients: Sequence[str], near: Sequence[str]) -> Iterator[R
 
 
 def _served(clients: Iterable[str], sees_bridges: bool) -> Iterator[list[bytes]]:
-    """Count the connection, and decide about its source."""
+    """Count the connection, and choose its source address."""
     pod = [nft.load_ipv4("destination", nft.R3), nft.load_port(nft.R4)]
     counted = nft.remember(COUNTS, NUMBERS[COUNTS], nft.R0, COUNTED_S, is_counted=True)
     yield [*nft.load_asked(nft.R0), *pod, counted]

@@ -1,4 +1,4 @@
-"""Follow the nodes of the cluster, and keep routes to the pods on other machines."""
+"""Watches the nodes of the cluster, and maintains routes to the pods on other hosts."""
 
 import asyncio
 import logging
@@ -23,9 +23,9 @@ ZONE = "topology.kubernetes.io/zone"
 
 
 def split(nodes: Iterable[Node], is_local: Callable[[str], bool], own: str = "") -> tuple[list[Machine], list[Machine]]:
-    """(nodes of this machine, nodes of others), of those that have an address and a range of pod addresses.
+    """(nodes of this host, nodes of other hosts), among those that have an address and a pod CIDR.
 
-    The node named ``own`` is on this machine, as are those with the same address. The machine may have another by now.
+    The node named ``own`` is on this host, as are those with the same address. The host's address may have changed.
     """
     here: list[Machine] = []
     others: list[Machine] = []
@@ -41,7 +41,7 @@ def split(nodes: Iterable[Node], is_local: Callable[[str], bool], own: str = "")
 
 
 def is_local(address: str) -> bool:
-    """Whether this machine has the address."""
+    """Whether this host has the address."""
     family = socket.AF_INET6 if ":" in address else socket.AF_INET
     with socket.socket(family, socket.SOCK_DGRAM) as probe:
         try:
@@ -53,11 +53,11 @@ def is_local(address: str) -> bool:
 
 
 class MachineRoutes:
-    """Keeps routes to the pods of all other machines, and tells ``addresses`` which machines are ready.
+    """Maintains routes to the pods of all other hosts, and reports to ``addresses`` which hosts are ready.
 
-    ``cluster`` tells the tunnels of several clusters apart. ``place`` gets the nodes of this machine, and the
-    ranges of all other nodes' pods. ``key``: that of this machine, if the cluster encrypts. ``node``: the name of
-    its first node.
+    ``cluster`` distinguishes the tunnels of several clusters. ``place`` is called with the nodes of this host, and the
+    pod CIDRs of all other nodes. ``key`` is this host's key, if the cluster encrypts. ``node`` is the name of its
+    first node.
     """
 
     def __init__(
@@ -78,17 +78,17 @@ class MachineRoutes:
         self._matched: tuple[list[Machine], list[Machine]] | None = None
 
     def _node_changed(self, old: Node | None, new: Node | None) -> None:
-        """Look at all nodes again, but not for the heartbeat of one."""
-        if _facts(old) != _facts(new):
+        """Schedule a check of all nodes, unless the change is only a heartbeat."""
+        if _routing_fields(old) != _routing_fields(new):
             self._wake.set()
 
     def renew(self) -> None:
-        """Look at the kernel's routes again, since they have changed."""
+        """Check the kernel's routes again, because they have changed."""
         self._matched = None
         self._wake.set()
 
     async def run(self) -> None:
-        """Follow the nodes until cancelled. The routes stay, since the kernel's service rules lead to those pods."""
+        """Watch the nodes until cancelled. The routes stay, because the kernel's service rules still need them."""
         self._nodes.add_handler(self._node_changed)
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._nodes.run(), name="nodes")
@@ -99,13 +99,13 @@ class MachineRoutes:
                 ready = (node for node in nodes if meta.condition_is(node.status.conditions, "Ready"))
                 homes = {node.metadata.name: machine_of(node) for node in nodes}
                 self._addresses.follow([machine_of(node) for node in ready], homes)
-                wanted = split(nodes, is_local, self._node)
-                ours = {machine.address for machine in wanted[0]}
-                sites = [_site(node) for node in nodes if homes[node.metadata.name] in ours]
-                self._place(sites, [machine.pod_cidr for machine in wanted[1]])
-                if wanted != self._matched:
-                    self._matched = wanted
-                    if not await self._match(*wanted):
+                desired = split(nodes, is_local, self._node)
+                local_addresses = {machine.address for machine in desired[0]}
+                sites = [_site(node) for node in nodes if homes[node.metadata.name] in local_addresses]
+                self._place(sites, [machine.pod_cidr for machine in desired[1]])
+                if desired != self._matched:
+                    self._matched = desired
+                    if not await self._match(*desired):
                         self._matched = None
                 with suppress(TimeoutError):
                     async with asyncio.timeout(RETRY_S if self._matched is None else None):
@@ -124,8 +124,8 @@ def _site(node: Node) -> Site:
     return Site(node.metadata.name, zone_of(node), node.spec.podCIDR)
 
 
-def _facts(node: Node | None) -> tuple[str | bool, ...] | None:
-    """The fields of a node that the routes depend on; None for a node that is gone, or has no machine."""
+def _routing_fields(node: Node | None) -> tuple[str | bool, ...] | None:
+    """The fields of a node that the routes depend on; None for a node that was deleted, or has no host."""
     if node is None or not (machine := machine_of(node)):
         return None
     is_ready = meta.condition_is(node.status.conditions, "Ready")

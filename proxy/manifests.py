@@ -36,20 +36,20 @@ def read_listeners(path: Path, node: str) -> dict[str, list[Listener]]:
         raise ManifestError(f"{path}: not UTF-8 text") from err
     except DecodeError as err:
         raise ManifestError(f"{path}: {err}") from err
-    for each in objects:
-        if not isinstance(each, KINDS):
-            raise ManifestError(f"{path}: {meta.describe(each)}: only Service, EndpointSlice and Endpoints belong here")
-        each.metadata.namespace = each.metadata.namespace or "default"
+    for obj in objects:
+        if not isinstance(obj, KINDS):
+            raise ManifestError(f"{path}: {meta.describe(obj)}: only Service, EndpointSlice and Endpoints belong here")
+        obj.metadata.namespace = obj.metadata.namespace or "default"
     return _plan(objects, node)
 
 
 def _plan(objects: list[Any], node: str) -> dict[str, list[Listener]]:
     slices: dict[str, list[EndpointSlice]] = {}
-    for each in objects:
-        if isinstance(each, EndpointSlice):
-            slices.setdefault(service_of(each), []).append(each)
-    endpoints = {meta.key(each): each for each in objects if isinstance(each, Endpoints)}
-    services = {meta.key(each): each for each in objects if isinstance(each, Service)}
+    for obj in objects:
+        if isinstance(obj, EndpointSlice):
+            slices.setdefault(service_of(obj), []).append(obj)
+    endpoints = {meta.key(obj): obj for obj in objects if isinstance(obj, Endpoints)}
+    services = {meta.key(obj): obj for obj in objects if isinstance(obj, Service)}
     return {
         key: plan_listeners(service, slices.get(key, []), endpoints.get(key), node) for key, service in services.items()
     }

@@ -1,8 +1,8 @@
-"""The kernel's routes to the pods on other machines.
+"""The kernel's routes to the pods on other hosts.
 
-A machine on the same link is the next hop for its pods. Packets to any other machine go through a VXLAN tunnel, whose
-addresses follow from the ranges of the nodes, so that the machines need not tell each other. So do all packets
-from and to a machine without root.
+A host on the same link is the next hop for its pods. Packets to any other host go through a VXLAN tunnel, whose
+addresses are derived from the nodes' pod CIDRs, so that the hosts need not exchange them. All packets from and to a
+rootless host use the tunnel as well.
 
 In a cluster that encrypts, all packets go through the tunnel of ``wireguard.py`` instead.
 Source: ip-route(8), ip-link(8) vxlan; flannel's page "Backends" for the addresses of the tunnel.
@@ -27,16 +27,16 @@ log = logging.getLogger(__name__)
 
 VXLAN_PORT = 8472
 NTF_SELF = 2
-"""The forwarding entry is one of the tunnel, not of a bridge that it may be in."""
+"""The forwarding entry belongs to the tunnel, not to a bridge that it may be attached to."""
 SIOCETHTOOL, ETHTOOL_STXCSUM = 0x8946, 0x17
 OVERHEAD_BYTES = 50
-"""VXLAN adds so many bytes to each packet."""
+"""The number of bytes that VXLAN adds to each packet."""
 
 
 @dataclass(frozen=True)
 class Machine:
-    """Another machine: its address, and the range of the pods of one of its nodes. ``wireguard``: its public key and
-    port if it encrypts, as ``KEY:PORT``."""
+    """A host: its address, and the pod CIDR of one of its nodes. ``wireguard`` is its public key and port if it
+    encrypts, as ``KEY:PORT``."""
 
     address: str
     pod_cidr: str
@@ -50,24 +50,24 @@ class Machine:
 
     @property
     def tunnel_mac(self) -> str:
-        """Its hardware address in the tunnel, made of :attr:`tunnel_ip`."""
+        """Its hardware address in the tunnel, derived from :attr:`tunnel_ip`."""
         return ":".join(["0a", "59", *(f"{int(part):02x}" for part in self.tunnel_ip.split("."))])
 
 
 class PodRoutes:
-    """The routes of this machine. ``cluster`` tells the tunnels of several clusters apart. With a ``key``, everything
+    """The routes of this host. ``cluster`` distinguishes the tunnels of several clusters. With a ``key``, all traffic
     is encrypted."""
 
     def __init__(self, cluster: str, key: Key | None = None) -> None:
         self._identifier = tunnels.identifier_of(cluster)
         self._device, self._encrypted = tunnels.devices_of(cluster)
         self._secure = Tunnel(self._encrypted, key) if key is not None else None
-        self._failures: dict[str, str] = {}  # what -> cause
+        self._failures: dict[str, str] = {}  # subject -> cause
 
     def match(self, here: list[Machine], others: list[Machine]) -> bool:
-        """Make the kernel's routes match. Returns False if one could not be made.
+        """Reconcile the kernel's routes. Returns False if one could not be created.
 
-        A network that is attached to this machine keeps its route, whatever the nodes say.
+        A directly connected network keeps its route, even if a node claims that range.
         """
         present = routes.read()
         attached = {route.network for route in present if route.protocol == routes.RTPROT_KERNEL}
@@ -75,49 +75,51 @@ class PodRoutes:
         has_tunnel = any(name in (self._device, self._encrypted) for _, name in socket.if_nameindex())
         if not (others or has_tunnel or any(route.protocol == RTPROT_PODS for route in present)):
             return True
-        from pyroute2 import IPRoute  # 12 MiB, which the proxy of a single machine saves
+        from pyroute2 import IPRoute  # 12 MiB, which the proxy of a single-host cluster saves
 
         before, self._failures = self._failures, {}
         with IPRoute() as kernel:
-            with self._trying("tunnel"):
+            with self._recording_failure("tunnel"):
                 self._remove(kernel, self._encrypted if self._secure is None else self._device)
                 if self._secure is None:
-                    self._lead(kernel, here, others)
+                    self._add_routes(kernel, here, others)
                 else:
-                    others = self._lead_encrypted(kernel, self._secure, here, others)
-            with self._trying("old routes"):
+                    others = self._add_encrypted_routes(kernel, self._secure, here, others)
+            with self._recording_failure("old routes"):
                 self._forget(kernel, {machine.pod_cidr for machine in others})
-        for what, cause in self._failures.items() - before.items():
-            log.warning("pods on another machine cannot be reached", extra={"what": what, "cause": cause})
+        for subject, cause in self._failures.items() - before.items():
+            log.warning("pods on another host cannot be reached", extra={"what": subject, "cause": cause})
         return not self._failures
 
     @contextmanager
-    def _trying(self, what: str) -> Iterator[None]:
-        """Record a refusal of the kernel and go on. One machine without a route must not cost the others theirs."""
+    def _recording_failure(self, subject: str) -> Iterator[None]:
+        """Record a kernel error and continue, so that one failed route does not affect the other hosts."""
         from pyroute2.netlink.exceptions import NetlinkError
 
         try:
             yield
         except (NetlinkError, OSError) as err:
-            self._failures[what] = str(err)
+            self._failures[subject] = str(err)
 
-    def _lead(self, kernel: Any, here: list[Machine], others: list[Machine]) -> None:
-        """Send the packets for pods to their machine: directly on the same link, otherwise through the tunnel."""
+    def _add_routes(self, kernel: Any, here: list[Machine], others: list[Machine]) -> None:
+        """Route the packets for pods to their host: directly on the same link, otherwise through the tunnel."""
         far = []
         for machine in others:
-            with self._trying(machine.address):
-                if any(each.is_rootless for each in (machine, *here)) or self._is_far(kernel, machine.address):
+            with self._recording_failure(machine.address):
+                if any(host.is_rootless for host in (machine, *here)) or self._is_behind_router(
+                    kernel, machine.address
+                ):
                     far.append(machine)
                 else:
                     kernel.route("replace", dst=machine.pod_cidr, gateway=machine.address, proto=RTPROT_PODS)
         if not far or not here:
             return self._remove(kernel, self._device)
         tunnel = self._tunnel(kernel, here[0], far[0])
-        if any(each.is_rootless for each in (*here, *far)):
-            _complete_checksums(self._device)
+        if any(host.is_rootless for host in (*here, *far)):
+            _disable_checksum_offload(self._device)
         for machine in far:
-            with self._trying(machine.address):
-                self._lead_through(kernel, tunnel, machine)
+            with self._recording_failure(machine.address):
+                self._add_tunnel_route(kernel, tunnel, machine)
         return None
 
     def _remove(self, kernel: Any, device: str) -> None:
@@ -125,26 +127,28 @@ class PodRoutes:
         for index in kernel.link_lookup(ifname=device):
             kernel.link("del", index=index)
 
-    def _lead_encrypted(self, kernel: Any, tunnel: Tunnel, here: list[Machine], others: list[Machine]) -> list[Machine]:
-        """Send the packets for all pods into the encrypted tunnel. Return the machines that it reaches."""
+    def _add_encrypted_routes(
+        self, kernel: Any, tunnel: Tunnel, here: list[Machine], others: list[Machine]
+    ) -> list[Machine]:
+        """Route the packets for all pods into the encrypted tunnel. Return the hosts that it reaches."""
         reached = [machine for machine in others if machine.wireguard] if here else []
         for machine in others:
             if machine not in reached:
-                facts = {"machine": machine.address, "remedy": "let it join the cluster again"}
-                log.warning("a machine does not encrypt: its pods are not reached", extra=facts)
+                fields = {"machine": machine.address, "remedy": "let it join the cluster again"}
+                log.warning("a host does not use encryption: its pods are unreachable", extra=fields)
         own = here[0].tunnel_ip if here else ""
-        index = tunnel.match(kernel, own, peers_of([(each.wireguard, each.address, each.pod_cidr) for each in reached]))
+        index = tunnel.match(kernel, own, peers_of([(host.wireguard, host.address, host.pod_cidr) for host in reached]))
         for machine in reached:
             kernel.route("replace", dst=machine.pod_cidr, oif=index, prefsrc=own, proto=RTPROT_PODS)
         return reached
 
-    def _is_far(self, kernel: Any, address: str) -> bool:
+    def _is_behind_router(self, kernel: Any, address: str) -> bool:
         """Whether packets to an address pass a router."""
         route = kernel.route("get", dst=address)[0]
         return route.get_attr("RTA_GATEWAY") is not None
 
     def _tunnel(self, kernel: Any, own: Machine, far: Machine) -> int:
-        """Make or adopt our end of the tunnel, and return its index. One with old addresses is replaced."""
+        """Create or adopt the local end of the tunnel, and return its index. One with old addresses is replaced."""
         for link in (kernel.get_links(index)[0] for index in kernel.link_lookup(ifname=self._device)):
             local = link.get_nested("IFLA_LINKINFO", "IFLA_INFO_DATA", "IFLA_VXLAN_LOCAL")
             if (local, link.get_attr("IFLA_ADDRESS")) != (own.address, own.tunnel_mac):
@@ -159,26 +163,26 @@ class PodRoutes:
         kernel.link("set", index=index, state="up", mtu=mtu_towards(kernel, far.address) - OVERHEAD_BYTES)
         return index
 
-    def _lead_through(self, kernel: Any, tunnel: int, machine: Machine) -> None:
-        """Send the packets for a range of pods into the tunnel, to the machine that has them."""
+    def _add_tunnel_route(self, kernel: Any, tunnel: int, machine: Machine) -> None:
+        """Route the packets for a pod CIDR into the tunnel, to the host that has it."""
         kernel.fdb("replace", ifindex=tunnel, lladdr=machine.tunnel_mac, dst=machine.address, flags=NTF_SELF)
         kernel.neigh("replace", ifindex=tunnel, lladdr=machine.tunnel_mac, dst=machine.tunnel_ip, state="permanent")
         onlink = {"gateway": machine.tunnel_ip, "oif": tunnel, "flags": ["onlink"]}
         kernel.route("replace", dst=machine.pod_cidr, proto=RTPROT_PODS, **onlink)
 
-    def _forget(self, kernel: Any, wanted: set[str]) -> None:
-        """Remove our routes to machines that are gone."""
+    def _forget(self, kernel: Any, desired: set[str]) -> None:
+        """Remove the routes to hosts that no longer exist."""
         for route in kernel.get_routes(family=socket.AF_INET, proto=RTPROT_PODS):
             cidr = f"{route.get_attr('RTA_DST')}/{route['dst_len']}"
-            if route["proto"] == RTPROT_PODS and cidr not in wanted:
+            if route["proto"] == RTPROT_PODS and cidr not in desired:
                 kernel.route("del", dst=cidr, proto=RTPROT_PODS)
 
 
-def _complete_checksums(device: str) -> None:
+def _disable_checksum_offload(device: str) -> None:
     """``ethtool -K DEVICE tx off``. Raises OSError.
 
-    The kernel leaves the checksums of wrapped packets to the network card. A packet that a user's socket forwards may
-    never pass one.
+    The kernel offloads the checksums of encapsulated packets to the network card. A packet that a userspace socket
+    forwards may never pass one.
     """
     off = array.array("I", [ETHTOOL_STXCSUM, 0])
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as control:

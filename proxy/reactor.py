@@ -78,7 +78,7 @@ class Reactor:
         handlers, forgotten, poll, soon = self.handlers, self._forgotten, self._epoll.poll, self._soon
         while self._running:
             forgotten.clear()
-            for fd, events in poll(self._patience(), EVENTS_PER_POLL):
+            for fd, events in poll(self._poll_timeout(), EVENTS_PER_POLL):
                 handler = handlers.get(fd)
                 if handler is not None and fd not in forgotten:
                     handler(events)
@@ -96,7 +96,7 @@ class Reactor:
         """Close the epoll descriptor."""
         self._epoll.close()
 
-    def _patience(self) -> float | None:
+    def _poll_timeout(self) -> float | None:
         if self._soon:
             return 0
         if self._timers:

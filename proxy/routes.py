@@ -1,8 +1,8 @@
 """AnyIP routes: they make whole networks of service addresses local to the node, without an address on any interface.
 
 Like ``ip route add local 10.96.0.0/16 dev lo``: packets to any address of the network are delivered to this host, where
-a listener takes them or the kernel refuses them with RST. The routes have a protocol number of ours, so that we remove
-only routes that we (or a predecessor that was killed) created.
+a listener accepts them or the kernel refuses them with RST. The routes have a protocol number of their own, so that the
+proxy removes only routes that it (or a predecessor that was killed) created.
 
 Other programs change routes, too, and the kernel drops those of a link that goes down. ``follow`` reports both.
 
@@ -35,13 +35,13 @@ RT_TABLE_LOCAL, RT_SCOPE_HOST, RTN_LOCAL = 255, 254, 2
 RTA_DST, RTA_OIF = 1, 4
 
 LOOK_S = 3.0
-"""How often to look at what changes without a notification, seconds: sysctls, and the routes of a link that is down."""
+"""How often to poll what changes without a notification, in seconds: sysctls, and the routes of a link that is down."""
 SETTLED_S = 0.05
 """How long to wait after a notification, seconds. A program that configures a link makes many changes."""
 
 
 class Route(NamedTuple):
-    """An IPv4 route of the kernel. ``protocol`` tells who made it. ``is_local``: it leads to this machine."""
+    """An IPv4 route of the kernel. ``protocol`` identifies its creator. ``is_local``: it delivers to this host."""
 
     network: str
     protocol: int
@@ -49,7 +49,7 @@ class Route(NamedTuple):
 
 
 class RouteError(OSError):
-    """A route could not be made; the message names it and says what to do."""
+    """A route could not be created; the message names it and gives a remedy."""
 
 
 class AnyIPRoutes:
@@ -58,10 +58,10 @@ class AnyIPRoutes:
     def __init__(self, networks: Iterable[str]) -> None:
         """``networks``: made local on entering. Raises ValueError for one that is not a network."""
         self._networks = {ip_network(network) for network in networks}
-        self._made: set[Network] = set()
+        self._created: set[Network] = set()
 
     def __enter__(self) -> "AnyIPRoutes":
-        """Make the routes; those that exist already are adopted. Raises RouteError."""
+        """Create the routes; those that exist already are adopted. Raises RouteError."""
         try:
             for network in sorted(self._networks, key=str):
                 self._make(network)
@@ -71,26 +71,26 @@ class AnyIPRoutes:
         return self
 
     def __exit__(self, *_: object) -> None:
-        """Remove our routes. It is no error if one is already gone."""
-        for network in list(self._made):
+        """Remove the routes. It is not an error if one was already removed."""
+        for network in list(self._created):
             self._remove(network)
 
-    def cover(self, address: str, wanted: bool) -> None:
+    def cover(self, address: str, in_use: bool) -> None:
         """Make one service address local, or undo that. Only addresses outside of our networks need it: external IPs,
         or the address of another load balancer. A failure is logged, because it concerns one service only."""
         network = ip_network(address)
-        if not wanted and network in self._made:
+        if not in_use and network in self._created:
             self._remove(network)
-        elif wanted and self._needs_route(address):
+        elif in_use and self._needs_route(address):
             try:
                 self._make(network)
             except RouteError as err:
                 log.warning("service address is not reachable", extra={"cause": str(err)})
 
     def renew(self) -> None:
-        """Make the routes again that somebody has removed."""
+        """Recreate the routes that another program has removed."""
         try:
-            for network in list(self._made):
+            for network in list(self._created):
                 self._make(network)
         except RouteError as err:
             log.warning("service address is not reachable", extra={"cause": str(err)})
@@ -115,10 +115,10 @@ class AnyIPRoutes:
                 errno.ENETDOWN: "set the interface lo up",
             }.get(code, os.strerror(code))
             raise RouteError(code, f"cannot make {network} local (ip route add local {network} dev lo): {hint}")
-        self._made.add(network)
+        self._created.add(network)
 
     def _remove(self, network: Network) -> None:
-        self._made.discard(network)
+        self._created.discard(network)
         _request(RTM_DELROUTE, 0, network)
 
 
@@ -132,7 +132,7 @@ def read() -> list[Route]:
 
 
 def own_addresses() -> list[str]:
-    """Return the IPv4 addresses of this machine's devices."""
+    """Return the IPv4 addresses of this host's devices."""
     own = (route.network for route in read() if route.is_local and route.protocol == RTPROT_KERNEL)
     return sorted({network.removesuffix("/32") for network in own if network.endswith("/32")})
 

@@ -75,17 +75,17 @@ async def serve(
         node: this node's name, for the ``Local`` traffic policies.
         networks: the CIDRs of service addresses, made local to the node.
         server: the apiserver to watch, or, without one, ``services``: a file of manifests.
-        tls: our identity towards the apiserver; None for plaintext.
-        kubeconfig: names the apiserver of any Kubernetes cluster. ``server`` and ``tls`` do not matter then.
-        drain_s: how long connections may go on after the end, seconds.
-        lan: the CIDR of service addresses on the machines' own network; one machine answers for each.
-        near: if given, masquerade what this machine's pods send to other networks than these.
-        key: with it, traffic to the pods on other machines is encrypted.
-        more_servers: a file with the addresses of further apiservers.
+        tls: the proxy's identity for the apiserver; None for plaintext.
+        kubeconfig: names the apiserver of any Kubernetes cluster. It overrides ``server`` and ``tls``.
+        drain_s: how long connections may continue after cancellation, seconds.
+        lan: the CIDR of service addresses on the hosts' LAN; one host announces each.
+        near: if given, masquerade what this host's pods send to networks other than these.
+        key: with it, traffic to the pods on other hosts is encrypted.
+        more_servers: a file with the addresses of additional apiservers.
         dns: the cluster DNS to serve; None if another program serves it. Needs ``server``.
-        kernel_path: let the kernel balance the connections of this machine's pods.
-        pods: with ``services``, the ranges of this machine's pods. An apiserver knows them.
-        host_ports: let ingresses also answer at the machine's own addresses, where their ports are free.
+        kernel_path: let the kernel balance the connections of this host's pods.
+        pods: with ``services``, the ranges of this host's pods. Otherwise they come from the apiserver.
+        host_ports: also serve ingresses at the host's own addresses, where their ports are free.
     Raises:
         RouteError, AddressInUse, manifests.ManifestError: it cannot start; nothing is left behind.
     """
@@ -95,31 +95,31 @@ async def serve(
         raise SystemExit(f"error: --kubeconfig: {err}") from err
     first = manifests.read_listeners(services, node) if services is not None else {}
     kernel = KernelTable(table_of(networks, "pods"), kernel_path, near)
-    with AnyIPRoutes(networks) as routes, ServiceFilter(networks) as opened:
+    with AnyIPRoutes(networks) as routes, ServiceFilter(networks) as firewall:
         addresses = LanAddresses(lan, routes, is_local, ",".join(networks))
         async with dataplane.running(drain_s, addresses.cover) as plane:
             plane.kernel_counts = kernel.counts
             executors = Executors(plane, kernel)
-            opened.others[kernel.name] = executors.renew
-            window = measured_server(partial(describe, plane))
-            proxy_pb2_grpc.add_ProxyServicer_to_server(Proxy(plane), window)
-            async with running_server(window, [listen], services=[SERVICE]) as health:
+            firewall.others[kernel.name] = executors.renew
+            status_server = measured_server(partial(describe, plane))
+            proxy_pb2_grpc.add_ProxyServicer_to_server(Proxy(plane), status_server)
+            async with running_server(status_server, [listen], services=[SERVICE]) as health:
                 for name in ("", SERVICE):
                     await health.set(name, health_pb2.HealthCheckResponse.NOT_SERVING)
                 ready = asyncio.Event()
                 if services is not None:
                     executors.place(pods, ())
-                    source = _follow_file(services, node, executors, first, ready)
+                    source = _watch_file(services, node, executors, first, ready)
                 else:
                     client = chosen or Client(server, tls=tls, field_manager="kube-proxy", more_servers=more_servers)
-                    source = _follow_apiserver(
-                        client, node, plane, ready, dns, networks, opened, addresses, key, executors, host_ports
+                    source = _watch_apiserver(
+                        client, node, plane, ready, dns, networks, firewall, addresses, key, executors, host_ports
                     )
                 try:
                     async with asyncio.TaskGroup() as tasks:
                         tasks.create_task(source, name="services")
                         await ready.wait()
-                        tasks.create_task(opened.keep(), name="packet filters")
+                        tasks.create_task(firewall.keep(), name="packet filters")
                         tasks.create_task(follow_routes(routes.renew), name="routes of services")
                         tasks.create_task(kernel.listen(plane.note_first, plane.avoid), name="kernel's log")
                         await plane.status()  # responses come in order: each listener is open or has failed
@@ -131,14 +131,14 @@ async def serve(
                     plane.workers.stop(drain_s)  # at once: the gRPC server may wait for running calls
 
 
-async def _follow_apiserver(
+async def _watch_apiserver(
     client: Client,
     node: str,
     plane: DataPlane,
     ready: asyncio.Event,
     dns: ClusterDNS | None,
     networks: Sequence[str],
-    opened: ServiceFilter,
+    firewall: ServiceFilter,
     addresses: LanAddresses,
     key: Key | None,
     executors: Executors,
@@ -159,25 +159,25 @@ async def _follow_apiserver(
             host_ports=host_ports,
         )
         addresses.on_silent = watch.avoid
-        opened.others[enforcer.table] = watch.renew_policies
+        firewall.others[enforcer.table] = watch.renew_policies
         tasks.create_task(watch.run(ready), name="watch")
         machines = MachineRoutes(client, ",".join(networks), addresses, watch.place, key, node)
         tasks.create_task(follow_routes(machines.renew, watch.renew_addresses), name="routes and addresses")
         tasks.create_task(machines.run(), name="machines")
-        tasks.create_task(_answer(addresses, ready), name="addresses")
+        tasks.create_task(_announce_addresses(addresses, ready), name="addresses")
         if dns is not None:
             await ready.wait()  # until then no name would seem to exist
             resolver = Resolver(dns.zone, watch, Upstream(dns.resolv_conf, but=[dns.address]))
             await watch.dns_turn.keep(lambda: serve_dns(resolver, dns.address))
 
 
-async def _answer(addresses: LanAddresses, ready: asyncio.Event) -> None:
-    """Take part in answering for addresses once there are listeners."""
+async def _announce_addresses(addresses: LanAddresses, ready: asyncio.Event) -> None:
+    """Start announcing LAN addresses once there are listeners."""
     await ready.wait()
     await addresses.run()
 
 
-async def _follow_file(path: Path, node: str, executors: Executors, first: Plans, ready: asyncio.Event) -> None:
+async def _watch_file(path: Path, node: str, executors: Executors, first: Plans, ready: asyncio.Event) -> None:
     listeners, known = first, set[str]()
     async with manifests.changes(path) as changed:
         while True:

@@ -21,20 +21,20 @@ class Proxy(proxy_pb2_grpc.ProxyServicer):
         self, request: proxy_pb2.ListListenersRequest, context: grpc.aio.ServicerContext
     ) -> proxy_pb2.ListListenersResponse:
         """See proxy.proto."""
-        return proxy_pb2.ListListenersResponse(listeners=[_listener(each) for each in await self._plane.status()])
+        return proxy_pb2.ListListenersResponse(listeners=[_listener(status) for status in await self._plane.status()])
 
 
 async def describe(plane: DataPlane, text: Text) -> None:
-    """Add the connections of each service to a metrics page."""
+    """Add the connection metrics of each service to a /metrics response."""
     total, accepted = Counter[tuple[str, str]](), Counter[tuple[str, str]]()
     for status in await plane.status():
         key = status.listener.namespace, status.listener.service
         accepted[key] += status.accepted
-        total[key] += sum(each.open for each in status.backends)
+        total[key] += sum(backend.open for backend in status.backends)
     for (namespace, service), count in sorted(accepted.items()):
-        named = {"namespace": namespace, "service": service}
-        text.counter("knarr_proxy_connections_total", "Connections to services.", count, **named)
-        text.gauge("knarr_proxy_connections_open", "Those that are open.", total[namespace, service], **named)
+        labels = {"namespace": namespace, "service": service}
+        text.counter("knarr_proxy_connections_total", "Connections to services.", count, **labels)
+        text.gauge("knarr_proxy_connections_open", "Open connections to services.", total[namespace, service], **labels)
 
 
 def _listener(status: ListenerStatus) -> proxy_pb2.Listener:
@@ -46,7 +46,7 @@ def _listener(status: ListenerStatus) -> proxy_pb2.Listener:
         protocol=listener.protocol,
         address=host_port(listener.address, listener.port),
         role=listener.role,
-        backends=[_backend(each) for each in status.backends],
+        backends=[_backend(backend) for backend in status.backends],
         connections_accepted=status.accepted,
         error=status.error,
     )

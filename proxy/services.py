@@ -46,7 +46,7 @@ class Endpoint:
     terminating: bool
     for_nodes: frozenset[str] = frozenset()
     for_zones: frozenset[str] = frozenset()
-    """The nodes and zones for whose clients it is meant (KEP-3015). Empty: for all."""
+    """The nodes and zones whose clients should use it (topology hints, KEP-3015). Empty: all."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,8 +78,8 @@ class Listener:
     policy: Policy = Policy.ROUND_ROBIN
     affinity_s: int = 0
     sources: tuple[str, ...] = ()  # CIDRs of the clients that may connect; empty: all
-    differs: bool = False  # the nodes of this machine have different backends (sites.py)
-    from_outside: bool = False  # for clients on no machine of the cluster, whose addresses must reach the pods
+    differs: bool = False  # the nodes of this host have different backends (sites.py)
+    from_outside: bool = False  # for external clients, whose source addresses must be preserved
     by_kernel: bool = False  # the kernel executes it; only executors.py sets this
 
     @property
@@ -109,7 +109,7 @@ def plan_listeners(
     """Return the listeners of one service on the node named ``node``. ``endpoints`` is used when there are no slices.
 
     Headless and ExternalName services have none: clients reach their pods without the proxy. With ``outside`` false,
-    all clients are on this machine, and ``externalTrafficPolicy`` does not concern them. Endpoints that are meant for
+    all clients are on this host, and ``externalTrafficPolicy`` does not apply to them. Endpoints with a hint for
     ``place`` are preferred.
     """
 
@@ -123,12 +123,12 @@ def plan_listeners(
 def plan_outside(
     service: Service, slices: Sequence[EndpointSlice], endpoints: Endpoints | None, nodes: Collection[str]
 ) -> list[Listener]:
-    """Return the listeners for clients that are on no machine of the cluster, if their addresses must reach the pods.
-    The backends are those on ``nodes``, the nodes of this machine."""
+    """Return the listeners for external clients, if their source addresses must be preserved. The backends are those
+    on ``nodes``, the nodes of this host."""
     if service.spec.externalTrafficPolicy != "Local":
         return []
     listeners = _plan(service, slices, endpoints, lambda role: nodes)
-    return [replace(each, from_outside=True) for each in listeners if each.role != "ClusterIP"]
+    return [replace(listener, from_outside=True) for listener in listeners if listener.role != "ClusterIP"]
 
 
 def _plan(
@@ -142,7 +142,7 @@ def _plan(
     if spec.type == "ExternalName" or spec.clusterIP == "None" or is_for_others(service):
         return
     if slices:
-        slices, endpoints = [each for each in slices if HEADLESS_LABEL not in each.metadata.labels], None
+        slices, endpoints = [slice_ for slice_ in slices if HEADLESS_LABEL not in slice_.metadata.labels], None
     for port in spec.ports:
         candidates = _candidates(service, port, slices, endpoints)
         for role, address, number in _addresses(service, port):
@@ -159,15 +159,20 @@ def backends_of(
 
 def without_silent(backends: tuple[Backend, ...], silent: Collection[str]) -> tuple[Backend, ...]:
     """Return the backends whose node or address is not ``silent``; all of them if none would be left."""
-    return tuple(each for each in backends if each.node not in silent and each.address not in silent) or backends
+    return (
+        tuple(backend for backend in backends if backend.node not in silent and backend.address not in silent)
+        or backends
+    )
 
 
 def count_ready(
     service: Service, slices: Sequence[EndpointSlice], endpoints: Endpoints | None, nodes: Collection[str]
 ) -> int:
     """Return how many pods on ``nodes`` are ready. Those that terminate do not count, though they may still serve."""
-    candidates = (each for port in service.spec.ports for each in _candidates(service, port, slices, endpoints))
-    return len({each.backend.address for each in candidates if each.ready and each.backend.node in nodes})
+    candidates = (endpoint for port in service.spec.ports for endpoint in _candidates(service, port, slices, endpoints))
+    return len(
+        {endpoint.backend.address for endpoint in candidates if endpoint.ready and endpoint.backend.node in nodes}
+    )
 
 
 def addresses_of(service: Service, port: ServicePort) -> list[tuple[str, int]]:
@@ -207,14 +212,14 @@ def _sources(ranges: Iterable[str]) -> tuple[str, ...]:
 def _addresses(service: Service, port: ServicePort) -> list[tuple[str, str, int]]:
     """Return (role, address, port) for every address of one service port, each address once."""
     spec = service.spec
-    listed = [("ClusterIP", ip, port.port) for ip in (spec.clusterIPs or [spec.clusterIP]) if ip]
-    listed += [("ExternalIP", ip, port.port) for ip in spec.externalIPs]
+    entries = [("ClusterIP", ip, port.port) for ip in (spec.clusterIPs or [spec.clusterIP]) if ip]
+    entries += [("ExternalIP", ip, port.port) for ip in spec.externalIPs]
     if spec.type == "LoadBalancer":
         ingress = service.status.loadBalancer.ingress
-        listed += [("LoadBalancer", each.ip, port.port) for each in ingress if each.ip and each.ipMode != "Proxy"]
+        entries += [("LoadBalancer", point.ip, port.port) for point in ingress if point.ip and point.ipMode != "Proxy"]
     if spec.type in ("NodePort", "LoadBalancer") and port.nodePort:
-        listed.append(("NodePort", ANY_IPV4, port.nodePort))
-    usable = [each for each in reversed(listed) if is_ip(each[1]) and is_port(each[2])]
+        entries.append(("NodePort", ANY_IPV4, port.nodePort))
+    usable = [entry for entry in reversed(entries) if is_ip(entry[1]) and is_port(entry[2])]
     unique = {(address, number): (role, address, number) for role, address, number in usable}
     return list(reversed(unique.values()))
 
@@ -255,25 +260,25 @@ def _usable(
 ) -> tuple[Backend, ...]:
     """Return the ready endpoints or, if there are none, those that still serve while they terminate (KEP-1669).
 
-    Only those of the address's family and, if ``nodes`` are given, on these; otherwise those that are meant for
+    Only those of the address's family and, if ``nodes`` are given, on these; otherwise those with a hint for
     ``place``. Sorted, so that equal inputs give equal plans.
     """
     near = [e for e in endpoints if _same_family(e.backend.address, address) and (not nodes or e.backend.node in nodes)]
     ready = [e for e in near if e.ready]
-    chosen = ready if nodes else _meant_for(place, ready)
+    chosen = ready if nodes else _filter_by_hints(place, ready)
     chosen = chosen or [e for e in near if e.serving and e.terminating]
     unique = {(e.backend.address, e.backend.port): e.backend for e in chosen}
     return tuple(unique[key] for key in sorted(unique))
 
 
-def _meant_for(place: Place, ready: list[Endpoint]) -> list[Endpoint]:
-    """Return the endpoints for the node, else those for its zone, else all. Only if each says for whom it is: then
-    there are enough of them (``spec.trafficDistribution``)."""
-    for name, meant in (
+def _filter_by_hints(place: Place, ready: list[Endpoint]) -> list[Endpoint]:
+    """Return the endpoints for the node, else those for its zone, else all. Hints apply only if every endpoint has
+    them, which means that there are enough endpoints (``spec.trafficDistribution``)."""
+    for name, hints in (
         (place.node, [e.for_nodes for e in ready]),
         (place.zone, [e.for_zones for e in ready]),
     ):
-        if all(meant) and (preferred := [e for e, names in zip(ready, meant, strict=True) if name in names]):
+        if all(hints) and (preferred := [e for e, names in zip(ready, hints, strict=True) if name in names]):
             return preferred
     return ready
 
@@ -285,14 +290,14 @@ def _same_family(one: str, other: str) -> bool:
 def _candidates(
     service: Service, port: ServicePort, slices: Sequence[EndpointSlice], endpoints: Endpoints | None
 ) -> list[Endpoint]:
-    everyone = service.spec.publishNotReadyAddresses
+    include_unready = service.spec.publishNotReadyAddresses
     if slices or endpoints is None:
-        return [endpoint for each in slices for endpoint in _of_slice(each, port, everyone)]
-    return _of_endpoints(endpoints, port, everyone)
+        return [endpoint for slice_ in slices for endpoint in _from_slice(slice_, port, include_unready)]
+    return _from_endpoints(endpoints, port, include_unready)
 
 
-def _of_slice(slice_: EndpointSlice, port: ServicePort, everyone: bool) -> Iterable[Endpoint]:
-    numbers = [each.port for each in slice_.ports if _serves(each, port) and is_port(each.port)]
+def _from_slice(slice_: EndpointSlice, port: ServicePort, include_unready: bool) -> Iterable[Endpoint]:
+    numbers = [slice_port.port for slice_port in slice_.ports if _serves(slice_port, port) and is_port(slice_port.port)]
     for endpoint in slice_.endpoints:
         if not endpoint.addresses or not is_ip(endpoint.addresses[0]):
             continue
@@ -304,15 +309,17 @@ def _of_slice(slice_: EndpointSlice, port: ServicePort, everyone: bool) -> Itera
         for number in numbers:
             # Addresses of one endpoint are interchangeable: consumers use the first (Endpoint.addresses).
             backend = Backend(endpoint.addresses[0], number, _pod(endpoint.targetRef), endpoint.nodeName)
-            yield Endpoint(backend, ready or everyone, serving, conditions.terminating, for_nodes, for_zones)
+            yield Endpoint(backend, ready or include_unready, serving, conditions.terminating, for_nodes, for_zones)
 
 
-def _of_endpoints(endpoints: Endpoints, port: ServicePort, everyone: bool) -> list[Endpoint]:
+def _from_endpoints(endpoints: Endpoints, port: ServicePort, include_unready: bool) -> list[Endpoint]:
     candidates = []
     for subset in endpoints.subsets:
-        numbers = [each.port for each in subset.ports if _serves(each, port) and is_port(each.port)]
-        for ready, addresses in ((True, subset.addresses), (everyone, subset.notReadyAddresses)):
-            for address in filter(lambda each: is_ip(each.ip), addresses):
+        numbers = [
+            subset_port.port for subset_port in subset.ports if _serves(subset_port, port) and is_port(subset_port.port)
+        ]
+        for ready, addresses in ((True, subset.addresses), (include_unready, subset.notReadyAddresses)):
+            for address in filter(lambda entry: is_ip(entry.ip), addresses):
                 pod, node = _pod(address.targetRef), address.nodeName
                 candidates += [Endpoint(Backend(address.ip, n, pod, node), ready, ready, False) for n in numbers]
     return candidates
@@ -329,7 +336,7 @@ def _pod(reference: Any) -> str:
 
 
 def policy_of(service: Service) -> Policy:
-    """Return the balancing policy that the service asks for; an unknown value counts as none."""
+    """Return the balancing policy that the service requests; an unknown value is ignored."""
     try:
         return Policy(service.metadata.annotations.get(POLICY_ANNOTATION, Policy.ROUND_ROBIN))
     except ValueError:

@@ -29,7 +29,7 @@ def family_of(address: str) -> socket.AddressFamily:
 
 def let_in(sock: Any) -> None:
     """Let packets for this listening socket pass the firewalls of other programs, see ``filters.py``."""
-    with suppress(PermissionError):  # without the right to change firewalls
+    with suppress(PermissionError):  # without the permission to change firewalls
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_MARK, MARK)
 
 
@@ -40,8 +40,8 @@ def keep_alive(sock: socket.socket) -> None:
 
 
 def is_for_machine_only(host: str) -> bool:
-    """Whether ``host`` is a loopback, link-local or unspecified address. What listens there trusts this machine, so a
-    service must not lead others to it."""
+    """Whether ``host`` is a loopback, link-local or unspecified address. Servers on such addresses trust local clients,
+    so a service must not forward other clients to them."""
     try:
         address = ip_address(host)
     except ValueError:

@@ -36,7 +36,7 @@ TURN_READS = 16
 """How many reads one connection may do before others get their turn."""
 
 CONNECT_TIMEOUT_S = 5.0
-"""How long a backend may take to answer a connection before the next one is tried, seconds."""
+"""How long a backend may take to accept a connection before the next one is tried, in seconds."""
 
 ACCEPTS_PER_EVENT = 16
 BACKLOG = 4096
@@ -55,7 +55,7 @@ class DataPath:
     """State that all connections share: the loop, the buffer, the pipes, and the count of what is open."""
 
     def __init__(self, reactor: Reactor, connections_max: int) -> None:
-        """``connections_max``: when so many are open, new ones wait in the kernel's backlog."""
+        """When ``connections_max`` connections are open, new ones wait in the kernel's backlog."""
         self.reactor = reactor
         self.buffer = bytearray(BUFFER_BYTES)
         self.view = memoryview(self.buffer)
@@ -63,8 +63,8 @@ class DataPath:
         self.connections: set[Connection] = set()
         self.connections_max = connections_max
         self.on_idle: Callable[[], None] | None = None
-        self.on_first: Callable[[Slot], None] | None = None  # called when a backend has got its first connection
-        self.on_refusal: Callable[[Listener, str], None] | None = None  # called when no backend has taken a client
+        self.on_first: Callable[[Slot], None] | None = None  # called when a backend receives its first connection
+        self.on_refusal: Callable[[Listener, str], None] | None = None  # called when no backend accepts a client
         self.on_accept: Callable[[], None] | None = None  # called when there are new connections
         self.flows = self.flows_max = 0  # UDP flows: their number and its limit
         self.datagram_listeners: set[Any] = set()  # the UDP listeners, to which the flows belong
@@ -82,24 +82,24 @@ class DataPath:
             self._waiting.append(listener)
 
     def watch_connect(self, connection: "Connection") -> None:
-        """Make ``connection`` try another backend if this one does not answer in time. One timer serves all: their
+        """Make ``connection`` try another backend if this one does not respond in time. One timer serves all: their
         timeouts are equal, so the oldest is due first."""
         self._connecting[connection] = self.reactor.clock() + CONNECT_TIMEOUT_S
         if self._watchdog is None:
-            self._watchdog = self.reactor.call_later(CONNECT_TIMEOUT_S, self._give_up_late)
+            self._watchdog = self.reactor.call_later(CONNECT_TIMEOUT_S, self._expire_connects)
 
     def answered(self, connection: "Connection") -> None:
-        """Cancel the timeout of ``connection``: its backend has answered, or is no longer wanted."""
+        """Cancel the connect timeout of ``connection``: its backend has responded, or is no longer needed."""
         self._connecting.pop(connection, None)
 
-    def _give_up_late(self) -> None:
+    def _expire_connects(self) -> None:
         self._watchdog = None
         now = self.reactor.clock()
         for connection in [c for c, due in self._connecting.items() if due <= now]:
             connection.next_backend(is_silent=True)
         if self._connecting and self._watchdog is None:
             oldest = next(iter(self._connecting.values()))
-            self._watchdog = self.reactor.call_later(oldest - now, self._give_up_late)
+            self._watchdog = self.reactor.call_later(oldest - now, self._expire_connects)
 
     def ended(self, connection: "Connection") -> None:
         """Remove a connection that has ended, and resume listeners that wait for room."""
@@ -146,7 +146,7 @@ class Listener:
             except OSError as err:
                 if err.errno in EXHAUSTED:
                     return self._pause()
-                continue  # that client is gone already (ECONNABORTED and the like, accept(2))
+                continue  # that client has already disconnected (such as ECONNABORTED, accept(2))
             self.accepted += 1
             self._admit(sock, client)
         return None
@@ -176,7 +176,7 @@ class Listener:
             self.path.reactor.modify(self._sock.fileno(), select.EPOLLIN)
 
     def share(self) -> None:
-        """Let others listen on our address, too (SO_REUSEPORT)."""
+        """Let other processes listen on the same address (SO_REUSEPORT)."""
         self._sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
 
     def close(self) -> None:
@@ -220,14 +220,14 @@ class End:
     def on_events(self, events: int) -> None:
         """Continue a write that was blocked; read if there is data."""
         if self.full and events & OUT:
-            self._unstick()
+            self._flush_pending()
         if events & READABLE:
             self.pump(events & LAST_WORDS)
 
     def pump(self, until_end: int = 1) -> None:
         """Copy from our socket to the peer's until ours is empty, the peer's is full, or our turn is over.
 
-        ``until_end``: a short read does not mean that the socket is empty; continue until the kernel says so.
+        ``until_end``: a short read does not mean that the socket is empty; continue until EAGAIN or end of file.
         """
         peer = self.peer
         if peer is None or peer.full or peer.unwritable or self.done:
@@ -249,7 +249,7 @@ class End:
             except BlockingIOError:
                 sent = 0
             except OSError:
-                return self._peer_gone(peer)
+                return self._on_peer_reset(peer)
             if sent < size:
                 peer.pending = memoryview(bytes(view[sent:size]))
                 peer.full = True
@@ -289,7 +289,7 @@ class End:
                 peer.full = True
                 return None
             except OSError:
-                return self._peer_gone(peer)
+                return self._on_peer_reset(peer)
         return self._wait_for_turn()
 
     def _wait_for_turn(self) -> None:
@@ -302,7 +302,7 @@ class End:
         self.waiting = False
         self.pump(1)
 
-    def _unstick(self) -> None:
+    def _flush_pending(self) -> None:
         """Write the pending data, as our socket has room again. Then continue reading from the peer."""
         peer = self.peer
         if peer is None or self.unwritable:
@@ -313,7 +313,7 @@ class End:
             except BlockingIOError:
                 return
             except OSError:
-                return peer._peer_gone(self)
+                return peer._on_peer_reset(self)
             if sent < len(self.pending):
                 self.pending = self.pending[sent:]
                 return
@@ -332,7 +332,7 @@ class End:
         except OSError:
             self.connection.reset()
 
-    def _peer_gone(self, peer: "End") -> None:
+    def _on_peer_reset(self, peer: "End") -> None:
         """Handle a reset of the peer's socket, found when writing to it. Forward what it sent before, then end."""
         peer.unwritable = True
         peer.pending = None
@@ -411,7 +411,7 @@ class Connection:
             upstream.pump(1)
 
     def next_backend(self, is_silent: bool) -> None:
-        """Give up this backend and try another. ``is_silent``: it has not even refused."""
+        """Abandon this backend and try another. ``is_silent``: it did not respond at all."""
         self.path.answered(self)
         if self.upstream is not None:
             self.upstream.close()
@@ -449,8 +449,8 @@ class Connection:
 def accept(listener: socket.socket) -> tuple[socket.socket, str]:
     """Accept a connection; return its non-blocking socket and the client's address. Raises BlockingIOError, OSError.
 
-    ``listener.accept()`` does the same, but asks the kernel for facts that we know. That would cost a tenth of the rate
-    of new connections.
+    ``listener.accept()`` does the same, but queries the kernel for socket properties that are already known. That would
+    reduce the rate of new connections by a tenth.
     """
     fd, address = listener._accept()  # type: ignore[attr-defined]
     sock = socket.socket(listener.family, socket.SOCK_STREAM, 0, fd)
@@ -495,7 +495,7 @@ def reset_on_close(sock: socket.socket) -> None:
     try:
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, RESET_ON_CLOSE)
     except OSError:
-        pass  # the connection is gone already
+        pass  # the connection is already closed
 
 
 def reset(sock: socket.socket) -> None:

@@ -1,10 +1,10 @@
 """The UDP data path: forwards a client's datagrams to one backend, for as long as they keep coming.
 
 UDP has no connections, so the proxy keeps *flows*: a client's address and port, a backend, and a socket connected to
-it, which receives the responses. A flow ends after ``IDLE_S`` of silence, or when its backend reports that nobody
-listens (ICMP, seen as ECONNREFUSED). Unlike a TCP connection it also ends as soon as its backend is removed: the client
-would never notice that nobody answers, and the next datagram finds a live backend. (Kernel NAT gets this wrong until
-its conntrack entries are flushed.)
+it, which receives the responses. A flow ends after ``IDLE_S`` without traffic, or when its backend reports that the
+port is closed (ICMP, seen as ECONNREFUSED). Unlike a TCP connection, it also ends as soon as its backend is removed:
+the client would never notice the missing responses, and the next datagram finds a live backend. (Kernel NAT gets this
+wrong until its conntrack entries are flushed.)
 """
 
 import select
@@ -18,7 +18,7 @@ from proxy.sockets import IP_FREEBIND, IP_PKTINFO, Networks, admits, family_of, 
 from proxy.tcp import DataPath
 
 IDLE_S = 120.0
-"""How long a flow may be silent before it ends, seconds. conntrack uses the same time for a stream of datagrams."""
+"""How long a flow may be idle before it ends, in seconds. conntrack uses the same time for a stream of datagrams."""
 
 TURN_DATAGRAMS = 64
 """How many datagrams one socket may deliver before others get their turn. The rest is reported again
@@ -37,7 +37,7 @@ class DatagramListener:
         self.sources = sources
         self.accepted = 0
         self._sock = sock
-        self._flows: OrderedDict[Any, Flow] = OrderedDict()  # by client and the address it used; longest silent first
+        self._flows: OrderedDict[Any, Flow] = OrderedDict()  # by client and the address it used; longest idle first
         self._sweeper: Timer | None = None
         self._wildcard = sock.getsockname()[0] == "0.0.0.0"
         path.datagram_listeners.add(self)
@@ -53,9 +53,9 @@ class DatagramListener:
             except OSError:
                 return  # empty; or the error of an earlier response, which does not matter
             local = control[0][2] if control else b""  # on 0.0.0.0: the address that the client used
-            self._carry(client, local, self.path.view[:size])
+            self._forward(client, local, self.path.view[:size])
 
-    def _carry(self, client: Any, local: bytes, datagram: memoryview) -> None:
+    def _forward(self, client: Any, local: bytes, datagram: memoryview) -> None:
         flow = self._flows.get((client, local))
         tried: tuple[Slot, ...] = ()
         while True:
@@ -87,13 +87,13 @@ class DatagramListener:
         return flow
 
     def _make_room(self) -> None:
-        """If there are too many flows, end the one that has been silent longest: one of ours if we have used our share,
-        else one of the listener with the most flows. So a crowd at one service does not lock out another's clients."""
+        """If there are too many flows, evict the longest idle one: of this listener if it has used its share, else of
+        the listener with the most flows. So a flood at one service does not lock out the clients of another."""
         path = self.path
         if path.flows < path.flows_max or not path.flows:
             return
         has_share = len(self._flows) * len(path.datagram_listeners) >= path.flows_max
-        crowded = self if has_share else max(path.datagram_listeners, key=lambda each: len(each._flows))
+        crowded = self if has_share else max(path.datagram_listeners, key=lambda listener: len(listener._flows))
         crowded._forget(next(iter(crowded._flows.values())))
 
     def answer(self, flow: "Flow", datagram: memoryview) -> None:
@@ -113,7 +113,7 @@ class DatagramListener:
         self._flows.move_to_end((flow.client, flow.local))
 
     def refused(self, flow: "Flow") -> None:
-        """End a flow whose backend reports that nobody listens."""
+        """End a flow whose backend reports that the port is closed."""
         self._forget(flow, failed=True)
 
     def drop_draining(self) -> None:
@@ -217,7 +217,7 @@ def bind(address: str, port: int) -> socket.socket:
     return sock
 
 
-def answer_from(asked: bytes) -> bytes:
+def answer_from(request_info: bytes) -> bytes:
     """Build the ``in_pktinfo`` of a response from that of the request: the source is the address that the client used.
     The route decides on the interface (ipi_ifindex 0)."""
-    return bytes(4) + asked[8:12] + bytes(4)
+    return bytes(4) + request_info[8:12] + bytes(4)

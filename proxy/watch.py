@@ -1,4 +1,4 @@
-"""Keep the executors in step with the apiserver: informers report changes, ``Executors.replace`` applies them.
+"""Keeps the executors in sync with the apiserver: informers report changes, ``Executors.replace`` applies them.
 
 Level-triggered: an event only marks a service, whose listeners are then planned again. While the apiserver is not
 available, the last known state stays in force. The informers reconnect by themselves and report only what differs.
@@ -46,18 +46,18 @@ from proxy.sites import Site, plan_here
 log = logging.getLogger(__name__)
 
 RETRY_S = 5.0
-"""Pause before policies that the kernel refused are tried again, seconds."""
+"""The delay before policies that the kernel rejected are tried again, in seconds."""
 
 TURN = 100
 """How many services are planned before other tasks get their turn."""
 
 
 class ServiceWatch:
-    """Keeps a data plane in step with the apiserver, and looks up services for the DNS (``dns.records.Directory``).
+    """Keeps a data plane in sync with the apiserver, and looks up services for the DNS (``dns.records.Directory``).
 
-    ``dns``: the address of the cluster DNS if this node serves it. Once its service has a selector and ready pods, they
-    answer instead. ``addresses``: those of services on the machines' own network. ``zone``: the domain of the cluster's
-    names. With ``host_ports``, ingresses also answer at the machine's own addresses.
+    ``dns`` is the address of the cluster DNS if this node serves it. Once its service has a selector and ready pods,
+    they take over. ``addresses`` are the service addresses on the hosts' LAN. ``zone`` is the cluster domain. With
+    ``host_ports``, ingresses are also served at the host's own addresses.
     """
 
     def __init__(
@@ -89,14 +89,14 @@ class ServiceWatch:
         self._services = Informer(client, Service)
         self._slices = Informer(client, EndpointSlice)
         self._endpoints = Informer(client, Endpoints)
-        self._services.add_index("namespace", lambda each: [each.metadata.namespace])
-        self._services.add_index("address", lambda each: each.spec.clusterIPs or [each.spec.clusterIP])
-        self._slices.add_index("service", lambda each: [service_of(each)])
-        self._slices.add_index("address", lambda each: {ip for end in each.endpoints for ip in end.addresses})
-        self._firsts = FirstConnections(client, node, self.slices_at)
+        self._services.add_index("namespace", lambda service: [service.metadata.namespace])
+        self._services.add_index("address", lambda service: service.spec.clusterIPs or [service.spec.clusterIP])
+        self._slices.add_index("service", lambda slice_: [service_of(slice_)])
+        self._slices.add_index("address", lambda slice_: {ip for end in slice_.endpoints for ip in end.addresses})
+        self._first_connections = FirstConnections(client, node, self.slices_at)
         self._events = EventRecorder(client, "proxy", node)
-        plane.on_first, plane.on_refusal = self._firsts.note, self._report_refusal
-        self._ingresses = IngressWatch(client, self, self._events, self._firsts.note)
+        plane.on_first, plane.on_refusal = self._first_connections.note, self._report_refusal
+        self._ingresses = IngressWatch(client, self, self._events, self._first_connections.note)
         self._dirty: set[str] = set()
         self._wake = asyncio.Event()
 
@@ -113,8 +113,8 @@ class ServiceWatch:
                 tasks.create_task(informer.run(), name="informer")
             for informer in informers:
                 await informer.synced()
-            self._firsts.begin(self._slices.list())
-            tasks.create_task(self._firsts.run(), name="first connections")
+            self._first_connections.begin(self._slices.list())
+            tasks.create_task(self._first_connections.run(), name="first connections")
             tasks.create_task(self._events.run(), name="events")
             await policies_known.wait()
             await self._placed.wait()
@@ -136,11 +136,12 @@ class ServiceWatch:
 
     def _report_refusal(self, listener: Listener, client: str) -> None:
         if (service := self._services.get(f"{listener.namespace}/{listener.service}")) is not None:
-            self._events.warning(service, REFUSED, f"No pod took a connection from {client} to port {listener.port}")
+            self._events.warning(
+                service, REFUSED, f"No pod accepted a connection from {client} to port {listener.port}"
+            )
 
     def place(self, sites: Sequence[Site], others: Collection[str]) -> None:
-        """Set the nodes of this machine, and the ranges of other machines' pods. Nothing is served before that is
-        known."""
+        """Set the nodes of this host, and the ranges of other hosts' pods. Nothing is served until they are known."""
         before, self._sites = self._sites, sorted(sites, key=lambda site: site.node) or [Site(self._node)]
         self._executors.place([site.pods for site in sites if site.pods], others)
         self._wake.set()
@@ -149,12 +150,12 @@ class ServiceWatch:
         self._placed.set()
 
     def avoid(self, silent: Collection[str]) -> None:
-        """Set the names of the nodes, and the addresses of the machines, that do not answer."""
+        """Set the names of the nodes, and the addresses of the hosts, that do not respond."""
         self.silent = silent
         self._plan_all()
 
     async def _follow_sysctls(self) -> None:
-        """Restore or follow the kernel's settings when somebody changes them, as ``sysctl --system`` does."""
+        """Restore or adapt to the kernel's settings when another program changes them, as ``sysctl --system`` does."""
         while True:
             await asyncio.sleep(routes.LOOK_S)
             self._executors.kernel.keep_forwarding()
@@ -164,7 +165,7 @@ class ServiceWatch:
                 self._wake.set()
 
     def renew_addresses(self) -> None:
-        """Look at the machine's own addresses again."""
+        """Reread the host's own addresses."""
         if self._has_host_ports:
             self.host_addresses = routes.own_addresses()
             self._ingresses.wake()
@@ -174,12 +175,12 @@ class ServiceWatch:
         self._wake.set()
 
     def renew_policies(self) -> None:
-        """Write the table of network policies again, after somebody flushed it."""
+        """Write the table of network policies again, after another program flushed it."""
         if self._enforcer.forget():
             self._wake.set()
 
     def _mark(self, old: Any, new: Any, key_of: Callable[[Any], str]) -> None:
-        self._dirty.update(key_of(each) for each in (old, new) if each is not None)
+        self._dirty.update(key_of(obj) for obj in (old, new) if obj is not None)
         self._wake.set()
 
     async def _step(self) -> None:
@@ -191,16 +192,18 @@ class ServiceWatch:
             is_dns = service is not None and service.spec.clusterIP == (self._dns or None)
             if is_dns and service is not None:
                 await self.dns_turn.give(not _has_pods(service, slices, endpoints))
-            is_ours = is_dns and self.dns_turn.is_ours
+            is_builtin_dns = is_dns and self.dns_turn.is_ours
             self._plane.hold(key, _http_addresses(service))
             if service is not None and is_gateway_service(service):
                 self._ingresses.watch_gateways()
-            if service is not None and (is_ours or is_http_service(service) or is_for_others(service)):
-                service = None  # others serve it
+            if service is not None and (is_builtin_dns or is_http_service(service) or is_for_others(service)):
+                service = None  # another component serves it
             if service is not None:
                 listeners = plan_here(service, slices, endpoints, self._sites)
             if self.silent:
-                listeners = [replace(each, backends=without_silent(each.backends, self.silent)) for each in listeners]
+                listeners = [
+                    replace(listener, backends=without_silent(listener.backends, self.silent)) for listener in listeners
+                ]
             outside = self._plan_outside(key, service, slices, endpoints)
             self._executors.replace(key, [*self._enforcer.close(key, listeners), *outside])
             if count % TURN == 0:
@@ -209,19 +212,19 @@ class ServiceWatch:
     def _plan_outside(
         self, key: str, service: Service | None, slices: Sequence[EndpointSlice], endpoints: Endpoints | None
     ) -> list[Listener]:
-        """Return the listeners for ``externalTrafficPolicy: Local``, and draw clients to the machines that have pods:
-        load balancers by ``healthCheckNodePort``, clients on the machines' own network by ARP."""
+        """Return the listeners for ``externalTrafficPolicy: Local``, and direct clients to the hosts that have pods:
+        load balancers by ``healthCheckNodePort``, clients on the LAN by ARP."""
         service = service or Service()
         nodes = {self._node, *(site.node for site in self._sites)}
         listeners, port = plan_outside(service, slices, endpoints, nodes), service.spec.healthCheckNodePort
         self._health_ports.replace(key, port, count_ready(service, slices, endpoints, nodes) if port else 0)
         holders: dict[str, set[str]] = {}
         silent = self._addresses.silent
-        for each in plan_listeners(service, slices, endpoints) if listeners or silent else ():
-            homes = {backend.node for backend in each.backends}
-            is_out_of_reach = bool(homes) and homes <= silent  # we would answer in vain, and another machine may serve
-            if each.role != "ClusterIP" and (listeners or is_out_of_reach):
-                holders.setdefault(each.address, set()).update(homes)
+        for listener in plan_listeners(service, slices, endpoints) if listeners or silent else ():
+            homes = {backend.node for backend in listener.backends}
+            is_out_of_reach = bool(homes) and homes <= silent  # this host cannot serve it, but another host may
+            if listener.role != "ClusterIP" and (listeners or is_out_of_reach):
+                holders.setdefault(listener.address, set()).update(homes)
         self._addresses.confine(key, holders)
         return listeners
 
@@ -264,7 +267,7 @@ def _http_addresses(service: Service | None) -> set[str]:
 
 
 def _has_pods(service: Service, slices: Sequence[EndpointSlice], endpoints: Endpoints | None) -> bool:
-    """Whether pods answer for a service that chooses them."""
+    """Whether a service has a selector and pods that serve it."""
     return bool(service.spec.selector) and any(
         backends_of(service, port, slices, endpoints) for port in service.spec.ports
     )

@@ -1,6 +1,6 @@
-"""The encrypted tunnel between machines: one WireGuard device, with every other machine of the cluster as a peer.
+"""The encrypted tunnel between hosts: one WireGuard device, with every other host of the cluster as a peer.
 
-Each machine makes its own key. The public one stands in its Node objects, which only the machine itself may write.
+Each host generates its own key. The public key is stored in its Node objects, which only the host itself may write.
 Source: wg(8); the whitepaper's chapters on allowed addresses and roaming.
 """
 
@@ -15,12 +15,12 @@ from typing import Any
 log = logging.getLogger(__name__)
 
 OVERHEAD_BYTES = {socket.AF_INET: 60, socket.AF_INET6: 80}
-"""The tunnel adds so many bytes to each packet, by the version of IP between the machines."""
+"""The number of bytes that the tunnel adds to each packet, by the IP version between the hosts."""
 
 
 @dataclass(frozen=True)
 class Key:
-    """This machine's private key, in a file with wg(8)'s notation, and the port at which it is reached."""
+    """This host's private key, in a file in wg(8)'s format, and the port that it listens on."""
 
     file: Path
     port: int
@@ -28,7 +28,7 @@ class Key:
 
 @dataclass(frozen=True)
 class Peer:
-    """Another machine: its public key, where it is reached, and the ranges of its pods."""
+    """Another host: its public key, its endpoint, and its pod CIDRs."""
 
     key: str
     address: str
@@ -37,9 +37,9 @@ class Peer:
 
 
 def peers_of(machines: Sequence[tuple[str, str, str]]) -> list[Peer]:
-    """The machines behind (public key and port, address, range of pods) of each node. Pure.
+    """The peers, from (public key and port, address, pod CIDR) of each node. Pure.
 
-    A node without a key is left out: its packets would not be encrypted.
+    A node without a key is omitted, because its packets would not be encrypted.
     """
     by_machine: dict[tuple[str, str], list[str]] = {}
     for wireguard, address, pod_cidr in machines:
@@ -53,15 +53,15 @@ def peers_of(machines: Sequence[tuple[str, str, str]]) -> list[Peer]:
 
 
 class Tunnel:
-    """Our end of the tunnel. Those that a killed predecessor made are adopted."""
+    """The local end of the tunnel. A device that a killed predecessor created is adopted."""
 
     def __init__(self, device: str, key: Key) -> None:
         self._device, self._key = device, key
         self._peers: dict[str, Peer] | None = None
 
     def match(self, kernel: Any, own: str, peers: Sequence[Peer]) -> int:
-        """Make the device and its peers match; ``own`` is our address in the tunnel. Return the device's index, 0 for
-        none. Raises NetlinkError, OSError."""
+        """Reconcile the device and its peers; ``own`` is this host's address in the tunnel. Return the device's index,
+        0 for none. Raises NetlinkError, OSError."""
         links = kernel.link_lookup(ifname=self._device)
         if not peers or not own:
             for old in links:
@@ -80,7 +80,7 @@ class Tunnel:
         kernel.link("set", index=index, state="up")
         return index
 
-    def _match_peers(self, wanted: dict[str, Peer]) -> None:
+    def _match_peers(self, desired: dict[str, Peer]) -> None:
         from pyroute2 import WireGuard
 
         with WireGuard() as wireguard:
@@ -88,21 +88,21 @@ class Tunnel:
                 key = self._key.file.read_text().strip()
                 wireguard.set(self._device, private_key=key, listen_port=self._key.port)
             known = self._peers if self._peers is not None else dict.fromkeys(_keys(wireguard.info(self._device)))
-            for key in known.keys() - wanted.keys():
+            for key in known.keys() - desired.keys():
                 wireguard.set(self._device, peer={"public_key": key, "remove": True})
-            for key, peer in wanted.items():
+            for key, peer in desired.items():
                 if known.get(key) != peer:
-                    where = {"endpoint_addr": peer.address, "endpoint_port": peer.port}
+                    endpoint = {"endpoint_addr": peer.address, "endpoint_port": peer.port}
                     allowed = {"allowed_ips": list(peer.pod_cidrs), "replace_allowed_ips": True}
-                    wireguard.set(self._device, peer={"public_key": key, **where, **allowed})
-        self._peers = wanted
+                    wireguard.set(self._device, peer={"public_key": key, **endpoint, **allowed})
+        self._peers = desired
 
 
-def _keys(answers: Any) -> list[str]:
+def _keys(responses: Any) -> list[str]:
     """The public keys of the peers that the device has."""
     keys = []
-    for answer in answers:
-        for peer in answer.get_attr("WGDEVICE_A_PEERS") or ():
+    for response in responses:
+        for peer in response.get_attr("WGDEVICE_A_PEERS") or ():
             keys.append(peer.get_attr("WGPEER_A_PUBLIC_KEY").decode())
     return keys
 
@@ -115,6 +115,6 @@ def mtu_towards(kernel: Any, address: str) -> int:
 
 
 def own_address(pod_cidr: str) -> str:
-    """The address of a machine in the tunnel: the first of the range of its pods, which no pod has. So answers to it
-    come back through the tunnel."""
+    """The address of a host in the tunnel: the first of its pod CIDR, which no pod has. So replies to it come back
+    through the tunnel."""
     return str(IPv4Network(pod_cidr).network_address)

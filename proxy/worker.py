@@ -2,9 +2,9 @@
 
 It is a separate process so that Python code in the control process, such as the decoding of ten thousand services,
 never delays traffic, and so that connections survive when the control process is killed. It knows nothing of
-Kubernetes: ``dataplane.py`` sends it listeners over a socket pair. End of file there means that the control process is
-gone. The worker then closes the listeners at once, so that the next proxy can open them, and lets open connections
-finish.
+Kubernetes: ``dataplane.py`` sends it listeners over a socket pair. End of file there means that the control process has
+exited. The worker then closes the listeners immediately, so that the next proxy can open them, and drains the open
+connections.
 """
 
 import argparse
@@ -35,23 +35,23 @@ ORPHAN_GRACE_S = 60.0
 RESERVED_DESCRIPTORS = 64
 
 REFUSALS_MAX, REFUSALS_S = 10, 30.0
-"""At most so many refused clients are reported in so many seconds, each once. Every report becomes an event."""
+"""At most this many refused clients are reported in this many seconds, each once. Every report becomes an event."""
 
 LOAD_S = 1.0
-"""The time for which the use of the processor is measured, seconds."""
+"""The interval over which CPU usage is measured, in seconds."""
 IDLE = 0.05
-"""A smaller share of a processor is none."""
+"""Below this share of a CPU, the process counts as idle."""
 
 
 class Load:
-    """Tells the share of a processor that this process uses: every second, from a new connection until it is idle."""
+    """Reports the share of a CPU that this process uses: every second, from a new connection until it is idle."""
 
-    def __init__(self, reactor: Reactor, tell: Callable[[float], None]) -> None:
-        self._reactor, self._tell = reactor, tell
+    def __init__(self, reactor: Reactor, report: Callable[[float], None]) -> None:
+        self._reactor, self._report_load = reactor, report
         self._since: tuple[float, float] | None = None
 
     def begin(self) -> None:
-        """Measure for a second, unless we do."""
+        """Start measuring for a second, unless a measurement is in progress."""
         if self._since is None:
             self._since = time.monotonic(), time.process_time()
             self._reactor.call_later(LOAD_S, self._end)
@@ -60,7 +60,7 @@ class Load:
         then, used = self._since or (0.0, 0.0)
         share = (time.process_time() - used) / (time.monotonic() - then)
         self._since = None
-        self._tell(round(share, 2))
+        self._report_load(round(share, 2))
         if share >= IDLE:
             self.begin()
 
@@ -75,10 +75,10 @@ class Worker:
     - ``{"op": "avoid", "id", "address", "port"}``: choose this backend only if no other is left, for some seconds.
     - ``{"op": "report"}``: response ``{"report": {id: {"accepted", "backends": [[address, port, pod, node, ready, open,
       total]]}}}``.
-    - no message: ``{"first": address}`` tells that a backend has got its first TCP connection.
-    - no message: ``{"refused": id, "client"}`` tells that no backend of a listener has taken a client's connection.
+    - unsolicited: ``{"first": address}`` reports that a backend has received its first TCP connection.
+    - unsolicited: ``{"refused": id, "client"}`` reports that no backend of a listener accepted a client's connection.
     - ``{"op": "share"}``: let other processes of this program listen on the addresses of TCP listeners.
-    - no message: ``{"load": 0.7}`` tells every second which share of a processor it uses, while it is busy.
+    - unsolicited: ``{"load": 0.7}`` reports every second the share of a CPU that it uses, while it is busy.
     - ``{"op": "drain", "grace_s"}``: close every listener; exit when the last connection has ended or the time is up.
     """
 
@@ -130,7 +130,7 @@ class Worker:
         if not self._refused:
             self.reactor.call_later(REFUSALS_S, self._refused.clear)
         self._refused.add((listener, client))
-        for key in (key for key, each in self.listeners.items() if each is listener):
+        for key in (key for key, candidate in self.listeners.items() if candidate is listener):
             self._send({"refused": key, "client": client})
 
     def _new_listener(self, message: dict[str, Any]) -> Listener | DatagramListener:
@@ -217,8 +217,8 @@ class Worker:
         except OSError:
             return  # the next read returns end of file
         self._outbox = self._outbox[sent:]
-        wanted = select.EPOLLIN | (select.EPOLLOUT if self._outbox else 0)
-        self.reactor.modify(self._channel.fileno(), wanted)
+        events = select.EPOLLIN | (select.EPOLLOUT if self._outbox else 0)
+        self.reactor.modify(self._channel.fileno(), events)
 
 
 def _report(listener: Listener | DatagramListener) -> dict[str, Any]:
@@ -235,7 +235,7 @@ def _report(listener: Listener | DatagramListener) -> dict[str, Any]:
 def main() -> None:
     """Run the worker on the socket whose descriptor is the argument."""
     parser = argparse.ArgumentParser(prog="python -m proxy.worker", description=__doc__)
-    parser.add_argument("fd", type=int, help="descriptor of the socket pair's end that speaks with the control process")
+    parser.add_argument("fd", type=int, help="file descriptor of the socket that is connected to the control process")
     options = parser.parse_args()
     logging.basicConfig(stream=sys.stderr, level=logging.INFO, format="%(asctime)s %(levelname)s %(name)s %(message)s")
     for number in (signal.SIGTERM, signal.SIGINT):  # a terminal signals the whole group: the parent decides

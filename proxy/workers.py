@@ -1,9 +1,9 @@
 """The processes of the data plane, as the control process sees them.
 
-The first one has every listener. When all are busy while a processor is idle, another starts. It shares the TCP
-listeners: the kernel divides new connections among the processes (SO_REUSEPORT). Clients of UDP services and those with
-session affinity keep their backend, which only the first process remembers, so it serves them alone. The others stay
-when they are idle again, because the counters of their connections would end with them.
+The first process has every listener. When all are busy while a CPU is idle, another starts. It shares the TCP
+listeners: the kernel distributes new connections among the processes (SO_REUSEPORT). Clients of UDP services and those
+with session affinity keep their backend, which only the first process tracks, so it serves them alone. The additional
+processes keep running when they are idle again, because their connection counters would be lost otherwise.
 """
 
 import asyncio
@@ -25,10 +25,10 @@ log = logging.getLogger(__name__)
 Message = dict[str, Any]
 
 BUSY = 0.7
-"""When each process uses this share of a processor, and as much of another is idle, there is another process."""
+"""A process is added when each process uses this share of a CPU, and as much of another CPU is idle."""
 
 RECENT_S = 10.0
-"""An average over a longer time says nothing about the present, seconds."""
+"""The longest interval whose average still reflects the current load, in seconds."""
 
 RESTART_S = 0.5
 """Pause before the first process is replaced if it died, seconds."""
@@ -37,7 +37,7 @@ LINE_BYTES_MAX = 256 << 20
 
 
 class Processors:
-    """The machine's processors. Clients and servers on the same machine need them, too."""
+    """Measures the idle time of the host's CPUs, which clients and servers on the same host need too."""
 
     def __init__(self) -> None:
         self._idle, self._time = _idle_s(), time.monotonic()
@@ -51,16 +51,16 @@ class Processors:
 
 
 def _idle_s() -> float:
-    """The idle time of all processors since the start of the machine, seconds (proc(5))."""
+    """The idle time of all CPUs since boot, in seconds (proc(5))."""
     return float(Path("/proc/uptime").read_text().split()[1])
 
 
 def start_worker(module: str) -> tuple[Process, socket.socket]:
     """Start ``python -m MODULE FD`` with one end of a socket pair, and return the other end. Raises OSError."""
-    ours, theirs = socket.socketpair()
-    with theirs:
-        command = (sys.executable, "-P", "-m", module, str(theirs.fileno()))
-        return start(command, pass_fds=(theirs.fileno(),)), ours
+    parent_end, child_end = socket.socketpair()
+    with child_end:
+        command = (sys.executable, "-P", "-m", module, str(child_end.fileno()))
+        return start(command, pass_fds=(child_end.fileno(),)), parent_end
 
 
 class Worker:
@@ -68,9 +68,9 @@ class Worker:
 
     def __init__(self, process: Process, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self.load = 0.0
-        """The share of a processor that it uses."""
+        """The share of a CPU that it uses."""
         self._process, self._reader, self._writer = process, reader, writer
-        self._asked: deque[asyncio.Future[Message]] = deque()  # callers that wait for a report, in order
+        self._waiters: deque[asyncio.Future[Message]] = deque()  # callers that wait for a report, in order
 
     def tell(self, message: Message) -> None:
         """Send a message."""
@@ -78,37 +78,37 @@ class Worker:
 
     async def report(self) -> Message:
         """Return the counters of its listeners; none if it dies. It has handled all earlier messages then."""
-        answer: asyncio.Future[Message] = asyncio.get_running_loop().create_future()
-        self._asked.append(answer)
+        response: asyncio.Future[Message] = asyncio.get_running_loop().create_future()
+        self._waiters.append(response)
         self.tell({"op": "report"})
-        return await answer
+        return await response
 
     async def messages(self) -> AsyncIterator[Message]:
-        """Yield all other messages, until the process ends."""
+        """Yield all other messages, until the process exits."""
         try:
             while line := await self._reader.readline():
                 message = json.loads(line)
                 if "report" in message:
-                    self._answer(message["report"])
+                    self._resolve_report(message["report"])
                 else:
                     yield message
         except ConnectionError:
             pass  # it died while we wrote to it: the same as end of file
 
-    def _answer(self, report: Message) -> None:
-        if not (first := self._asked.popleft()).done():  # the caller may have been cancelled
+    def _resolve_report(self, report: Message) -> None:
+        if not (first := self._waiters.popleft()).done():  # the caller may have been cancelled
             first.set_result(report)
 
     async def bury(self) -> None:
         """Clean up after the last message of a process that died."""
-        while self._asked:
-            self._answer({})
+        while self._waiters:
+            self._resolve_report({})
         self._writer.close()
         code = await ended(self._process)
         log.error("data plane died, its connections are lost", extra={"exit_code": code})
 
     async def drained(self, grace_s: float) -> None:
-        """Wait until the last connection has ended. The process was told to end after ``grace_s`` seconds."""
+        """Wait until the last connection has closed. The process was asked to exit after ``grace_s`` seconds."""
         try:
             async with asyncio.timeout(grace_s + 2):
                 await ended(self._process)
@@ -122,12 +122,12 @@ class Worker:
 class Workers:
     """All processes. Its messages to them are those of ``worker.py``."""
 
-    def __init__(self, greet: Callable[[], None], hear: Callable[[Message], None], most: int = 0) -> None:
-        """``greet`` is called when there is a new first process, which has no listeners yet, and ``hear`` with what is
-        said about listeners and backends. ``most``: the largest number of processes; 0: one per processor."""
-        self._greet, self._hear = greet, hear
-        self._most = most or len(os.sched_getaffinity(0))
-        self._processors = Processors()
+    def __init__(self, on_start: Callable[[], None], on_message: Callable[[Message], None], most: int = 0) -> None:
+        """``on_start`` is called when there is a new first process, which has no listeners yet, and ``on_message`` with
+        each report about listeners and backends. ``most`` is the maximum number of processes; 0 means one per CPU."""
+        self._on_start, self._on_message = on_start, on_message
+        self._processes_max = most or len(os.sched_getaffinity(0))
+        self._cpus = Processors()
         self._first: Worker | None = None
         self._others: list[Worker] = []
         self._shared: dict[int, Message] = {}  # what opened each listener that the others have, too
@@ -138,7 +138,7 @@ class Workers:
         async with asyncio.TaskGroup() as tasks:
             while not self._is_stopping:
                 self._first = worker = await self._start()
-                self._greet()
+                self._on_start()
                 await self._listen(worker, tasks)
                 if not self._is_stopping:
                     self._first = None
@@ -153,8 +153,8 @@ class Workers:
             self.tell(message)
             return
         if self._shared.pop(key, None):
-            for each in self._others:
-                each.tell({"op": "close", "id": key})
+            for worker in self._others:
+                worker.tell({"op": "close", "id": key})
         if self._first is not None:
             self._first.tell(message)
 
@@ -165,12 +165,12 @@ class Workers:
 
     def tell(self, message: Message) -> None:
         """Send a message to all."""
-        for each in self._all():
-            each.tell(message)
+        for worker in self._all():
+            worker.tell(message)
 
     async def report(self) -> Message:
         """Return the counters of all listeners. The processes have handled all earlier messages then."""
-        return sum_up(await asyncio.gather(*(each.report() for each in self._all())))
+        return sum_up(await asyncio.gather(*(worker.report() for worker in self._all())))
 
     def stop(self, grace_s: float) -> None:
         """Close every listener now. Open connections have ``grace_s`` seconds to finish."""
@@ -180,7 +180,7 @@ class Workers:
 
     async def drained(self, grace_s: float) -> None:
         """Wait until the last connection has ended, or the time is up."""
-        await asyncio.gather(*(each.drained(grace_s) for each in self._all()))
+        await asyncio.gather(*(worker.drained(grace_s) for worker in self._all()))
 
     def _all(self) -> list[Worker]:
         return [*([self._first] if self._first else []), *self._others]
@@ -200,13 +200,13 @@ class Workers:
                 worker.load = message["load"]
                 self._grow(tasks)
             elif worker is self._first or "first" in message or "refused" in message:
-                self._hear(message)
+                self._on_message(message)
 
     def _grow(self, tasks: asyncio.TaskGroup) -> None:
         """Start another process if all are busy and a processor is idle."""
-        workers, idle = self._all(), self._processors.idle()
-        is_busy = min(each.load for each in workers) >= BUSY <= idle
-        if is_busy and len(workers) < self._most and not self._is_growing:
+        workers, idle = self._all(), self._cpus.idle()
+        is_busy = min(worker.load for worker in workers) >= BUSY <= idle
+        if is_busy and len(workers) < self._processes_max and not self._is_growing:
             self._is_growing = True
             tasks.create_task(self._run_another(tasks), name="data-plane-other")
 
@@ -217,7 +217,7 @@ class Workers:
             await self.report()  # after that, others may listen on the same addresses
             worker = await self._start()
         except OSError as err:
-            return log.warning("there is no further process for connections", extra={"cause": str(err)})
+            return log.warning("cannot start an additional data plane process", extra={"cause": str(err)})
         finally:
             self._is_growing = False
         for message in self._shared.values():
@@ -240,5 +240,5 @@ def sum_up(reports: Iterable[Message]) -> Message:
             if (same := known.get((backend[0], backend[1]))) is None:
                 sums[key]["backends"].append(backend)
             else:
-                same[5:] = [mine + its for mine, its in zip(same[5:], backend[5:], strict=True)]
+                same[5:] = [total + count for total, count in zip(same[5:], backend[5:], strict=True)]
     return sums

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 K = TypeVar("K")
 SHAPES_MAX = 64
-"""For how many shapes of pods a node remembers the answers."""
+"""The maximum number of pod shapes for which a node caches filter results."""
 Port = tuple[str, str, int]
 """(host ip, protocol, host port)"""
 
@@ -37,7 +37,7 @@ class PodRecord:
     """The uid of the pod's controller, or "". Pods of one controller are spread over the nodes."""
     priority: int = 0
     repels: bool = False
-    """Whether the pod keeps other pods away by required anti-affinity."""
+    """Whether the pod has required anti-affinity."""
     storage: Storage = NO_STORAGE
     neighbours: Neighbours = NO_NEIGHBOURS
     selector: tuple[tuple[str, str], ...] = ()
@@ -45,7 +45,7 @@ class PodRecord:
     volume_claims: tuple[str, ...] = ()
     """The keys of the pod's persistent volume claims."""
     claimed: "Claimed | None" = None
-    """The pod's claims of devices, if it has any."""
+    """The pod's resource claims, if it has any."""
 
 
 def record_of(pod: core.Pod, node: str = "") -> PodRecord:
@@ -95,15 +95,14 @@ class NodeInfo:
     groups: dict[str, int] = field(default_factory=dict)
     repelling: set[str] = field(default_factory=set)
     refusals: dict[Hashable, Any] = field(default_factory=dict)
-    """The verdicts of the filters that look at the node itself, by the shape of the pod. Known until the node
-    changes."""
+    """The cached results of the filters that depend only on the node, by pod shape. Valid until the node changes."""
     is_avoided: bool = False
-    """Whether it has a taint PreferNoSchedule."""
+    """Whether the node has a PreferNoSchedule taint."""
     _shares: dict[tuple[int, int], tuple[float, float]] = field(default_factory=dict)
 
     def share(self, expected: tuple[int, int]) -> tuple[float, float]:
-        """The shares of CPU and memory, 0 to 1, that would be in use with one more pod. Known until the node changes:
-        most pods are like others."""
+        """The fractions of CPU and memory, 0 to 1, that would be in use with one more pod. Cached until the node
+        changes, because most pods have the same requests as others."""
         share = self._shares.get(expected)
         if share is None:
             cpu, memory = self.allocatable.get("cpu", 0), self.allocatable.get("memory", 0)
@@ -126,7 +125,7 @@ class NodeInfo:
         self.refusals.clear()
 
     def remember(self, shape: Hashable, refusal: Any) -> None:
-        """Keep an answer for the next pods of this shape."""
+        """Cache a filter result for later pods of this shape."""
         if len(self.refusals) >= SHAPES_MAX:
             self.refusals.clear()
         self.refusals[shape] = refusal
@@ -165,9 +164,9 @@ class NodeInfo:
 
 
 def _tally(counts: dict[K, int], key: K, sign: int) -> None:
-    left = counts.get(key, 0) + sign
-    if left:
-        counts[key] = left
+    count = counts.get(key, 0) + sign
+    if count:
+        counts[key] = count
     else:
         del counts[key]
 
@@ -177,14 +176,14 @@ class Cache:
 
     def __init__(self) -> None:
         self._infos: dict[str, NodeInfo] = {}
-        self._where: dict[str, str] = {}
+        self._node_by_pod: dict[str, str] = {}
         self._assumed: set[str] = set()
         self.repelling: set[str] = set()
-        """The pods on all nodes that keep others away."""
+        """The pods on all nodes that have required anti-affinity."""
         self._claim_users: dict[str, dict[str, int]] = {}
         """For each persistent volume claim in use: how many pods on each node use it."""
         self._nodes: list[NodeInfo] | None = None
-        """The cached result of ``nodes``, until a node comes or goes."""
+        """The cached result of ``nodes``, until a node is added or removed."""
 
     def nodes(self) -> list[NodeInfo]:
         """The nodes that exist, in the order in which they were added. Names that only pods mention are left out."""
@@ -217,7 +216,7 @@ class Cache:
         """Add or update an assigned pod. What the watch reports replaces an assumption."""
         record = record_of(pod)
         self._assumed.discard(record.key)
-        here = self._where.get(record.key)
+        here = self._node_by_pod.get(record.key)
         if here == record.node and self._infos[here].pods[record.key] == record:
             return
         self._forget(record.key)
@@ -245,13 +244,13 @@ class Cache:
 
     def _place(self, record: PodRecord) -> None:
         self._info(record.node).add(record)
-        self._where[record.key] = record.node
+        self._node_by_pod[record.key] = record.node
         self._count_claims(record, 1)
         if record.repels:
             self.repelling.add(record.key)
 
     def _forget(self, key: str) -> None:
-        name = self._where.pop(key, None)
+        name = self._node_by_pod.pop(key, None)
         self.repelling.discard(key)
         if name is not None:
             self._count_claims(self._infos[name].pods[key], -1)

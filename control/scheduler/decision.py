@@ -1,4 +1,4 @@
-"""One scheduling decision with its reasons: for each node, the filter that refused it or its scores. Pure.
+"""One scheduling decision with its reasons: for each node, the filter that rejected it or its scores. Pure.
 
 Events and pod conditions get their text from this record. No other module decides.
 """
@@ -27,7 +27,7 @@ from control.scheduler.taints import untolerated
 from protos.k8s import core_v1_pb2 as core
 
 ENOUGH = 100
-"""The number of fitting nodes after which the search ends. The best of them is chosen."""
+"""The number of feasible nodes after which the search stops. The best of them is chosen."""
 WEIGHTS = tuple(weight for _, weight in SCORES.values())
 
 
@@ -43,13 +43,13 @@ class Verdict:
 
     @property
     def fits(self) -> bool:
-        """True if no filter refused."""
+        """True if no filter rejected the node."""
         return not self.refused_by
 
 
 @dataclass(frozen=True)
 class Decision:
-    """The chosen node, or None; the nodes that were refused; and the others with a row of points for each score."""
+    """The chosen node or None, the rejected nodes, and the feasible nodes with a row of points for each score."""
 
     node: str | None
     refused: tuple[Verdict, ...]
@@ -60,16 +60,16 @@ class Decision:
 
     @cached_property
     def verdicts(self) -> tuple[Verdict, ...]:
-        """Every node's verdict, by name. Only explanations need them: the scheduler does not wait for this."""
+        """Every node's verdict, by name. Computed lazily, because only explanations need them."""
         scored = (
             Verdict(name, scores=dict(zip(SCORES, row, strict=True)), total=_total(row))
             for name, row in zip(self.fitting, zip(*self.points, strict=True), strict=True)
         )
-        return tuple(sorted((*self.refused, *scored), key=lambda verdict: _natural(verdict.node)))
+        return tuple(sorted((*self.refused, *scored), key=lambda verdict: _natural_sort_key(verdict.node)))
 
     @property
     def refused_by(self) -> frozenset[str]:
-        """The filters that refused a node. Only a change that one of them considers can help the pod."""
+        """The filters that rejected a node. Only a change that affects one of them can make the pod schedulable."""
         return frozenset(verdict.refused_by for verdict in self.refused)
 
     @property
@@ -99,16 +99,16 @@ def decide(
         info, asked = nodes[(first + number) % len(nodes)], number + 1
         if shape not in info.refusals:
             info.remember(shape, _refusal(LASTING, pod, record, info))
-        refused = info.refusals[shape] or _refusal(checks, pod, record, info)
-        if refused is None:
+        rejection = info.refusals[shape] or _refusal(checks, pod, record, info)
+        if rejection is None:
             candidates.append(info)
         else:
-            verdicts.append(refused)
+            verdicts.append(rejection)
     points = tuple(score(pod, record, candidates) for score, _ in SCORES.values())
     totals = [_total(row) for row in zip(*points, strict=True)]
     top = max(totals, default=0)
     best = [info for info, total in zip(candidates, totals, strict=True) if total == top]
-    node = min(best, key=lambda info: (len(info.pods), _natural(info.name))).name if best else None
+    node = min(best, key=lambda info: (len(info.pods), _natural_sort_key(info.name))).name if best else None
     return Decision(node, tuple(verdicts), tuple(info.name for info in candidates), points, asked)
 
 
@@ -119,11 +119,11 @@ def surroundings(
 
     If the pod itself has no such constraints, only pods with required anti-affinity matter.
     """
-    every = depends_on_others(pod)
-    hosts = [(info, _host(pod, info)) for info in nodes if every or info.repelling]
-    if not hosts and not every:
+    needs_all_pods = depends_on_others(pod)
+    hosts = [(info, _host(pod, info)) for info in nodes if needs_all_pods or info.repelling]
+    if not hosts and not needs_all_pods:
         return NO_NEIGHBOURS
-    keys = ((key, host) for info, host in hosts for key in (info.pods if every else info.repelling))
+    keys = ((key, host) for info, host in hosts for key in (info.pods if needs_all_pods else info.repelling))
     placed = [Placed(other, host) for key, host in keys if (other := pod_of(key)) is not None]
     return neighbours_of(pod, placed, [host for _, host in hosts], labels_of)
 
@@ -134,7 +134,7 @@ def _host(pod: core.Pod, info: NodeInfo) -> Host:
 
 
 def fits(pod: core.Pod, record: PodRecord, info: NodeInfo) -> bool:
-    """True if no filter refuses the node."""
+    """True if no filter rejects the node."""
     return _refusal((*LASTING, *passing_filters(record)), pod, record, info) is None
 
 
@@ -151,6 +151,6 @@ def _total(points: Iterable[int]) -> int:
 
 
 @lru_cache(8192)
-def _natural(name: str) -> tuple[tuple[int, str], ...]:
+def _natural_sort_key(name: str) -> tuple[tuple[int, str], ...]:
     """Sort key that puts node-2 before node-10."""
     return tuple((int(part), "") if part.isdigit() else (0, part) for part in re.split(r"(\d+)", name))

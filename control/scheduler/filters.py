@@ -17,9 +17,9 @@ Filter = Callable[[core.Pod, PodRecord, NodeInfo], list[str]]
 
 
 def node_name(pod: core.Pod, record: PodRecord, info: NodeInfo) -> list[str]:
-    """spec.nodeName, when the pod asks for one node by name."""
-    wanted = pod.spec.nodeName
-    return ["node(s) didn't match the requested node name"] if wanted and wanted != info.name else []
+    """spec.nodeName, if the pod requests a node by name."""
+    requested = pod.spec.nodeName
+    return ["node(s) didn't match the requested node name"] if requested and requested != info.name else []
 
 
 def unschedulable(pod: core.Pod, record: PodRecord, info: NodeInfo) -> list[str]:
@@ -44,7 +44,7 @@ def taints(pod: core.Pod, record: PodRecord, info: NodeInfo) -> list[str]:
         return []
     left = untolerated(info.taints, pod.spec.tolerations, ("NoSchedule", "NoExecute"))
     if left and any(taint.key == MEMORY_PRESSURE for taint in left) and qos_class(pod) != "BestEffort":
-        left = [taint for taint in left if taint.key != MEMORY_PRESSURE]  # it only keeps BestEffort pods away
+        left = [taint for taint in left if taint.key != MEMORY_PRESSURE]  # it only repels BestEffort pods
     return [f"node(s) had untolerated taint {{{left[0].key}: {left[0].value}}}"] if left else []
 
 
@@ -72,8 +72,8 @@ def fit(pod: core.Pod, record: PodRecord, info: NodeInfo) -> list[str]:
     reasons = []
     if len(info.pods) + 1 > info.allocatable.get("pods", 110):
         reasons.append("Too many pods")
-    for name, wanted in record.requests.items():
-        if wanted > 0 and wanted > info.allocatable.get(name, 0) - info.requested.get(name, 0):
+    for name, requested in record.requests.items():
+        if requested > 0 and requested > info.allocatable.get(name, 0) - info.requested.get(name, 0):
             reasons.append(f"Insufficient {name}")
     return reasons
 
@@ -100,7 +100,7 @@ def _claim_in_use(record: PodRecord, info: NodeInfo) -> str:
 
 
 def devices(pod: core.Pod, record: PodRecord, info: NodeInfo) -> list[str]:
-    """The pod's claims of devices: the node must reach those that it has, and have free ones for each other claim."""
+    """The pod's resource claims: the node must access the allocated devices, and have free ones for other claims."""
     reason = record.claimed.refusal(info.labels, info.name) if record.claimed is not None else ""
     return [reason] if reason else []
 
@@ -112,21 +112,21 @@ def neighbours(pod: core.Pod, record: PodRecord, info: NodeInfo) -> list[str]:
 
 
 LASTING: tuple[Filter, ...] = (node_name, unschedulable, ready, taints, affinity)
-"""The filters that compare the node itself with the shape of a pod. Their answer is the same until the node changes."""
+"""The filters that compare the node itself with the shape of a pod. Their result is valid until the node changes."""
 FILTERS: tuple[Filter, ...] = (*LASTING, ports, fit, volumes, devices, neighbours)
-"""The filters in the order in which they run. The first one that refuses a node gives the reason."""
+"""The filters in the order in which they run. The first one that rejects a node gives the reason."""
 
 
 def shape_of(pod: core.Pod) -> Hashable:
-    """All that the ``LASTING`` filters look at. Pods of one template have the same shape."""
+    """Everything that the ``CACHEABLE_FILTERS`` read from a pod. Pods of one template have the same shape."""
     spec = pod.spec
-    tolerations = b"".join(each.SerializeToString() for each in spec.tolerations)
+    tolerations = b"".join(toleration.SerializeToString() for toleration in spec.tolerations)
     affinity = spec.affinity.SerializeToString() if spec.HasField("affinity") else b""
     return spec.nodeName, frozenset(spec.nodeSelector.items()), tolerations, affinity, qos_class(pod)
 
 
 def passing_filters(record: PodRecord) -> list[Filter]:
-    """The other filters that can refuse a node to a pod. Most pods ask for nothing that they check."""
+    """The uncached filters that can reject a node for this pod. Most pods request nothing that they check."""
     idle: dict[Filter, bool] = {
         ports: not record.ports,
         volumes: record.storage == NO_STORAGE,

@@ -18,7 +18,7 @@ class Measures:
         self._durations.observe(seconds)
 
     async def describe(self, text: Text) -> None:
-        """Add the metrics to a page."""
+        """Add the metrics to a /metrics response."""
         for result, count in self._attempts.items():
             text.counter("scheduler_schedule_attempts_total", "Attempts to schedule a pod.", count, result=result)
         text.histogram("scheduler_scheduling_algorithm_duration_seconds", "How long decisions took.", self._durations)

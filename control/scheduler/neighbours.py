@@ -53,7 +53,7 @@ class Neighbours:
     points: Mapping[tuple[str, str], int] = field(default_factory=dict)
 
     def refusal(self, labels: Labels) -> str:
-        """Why the pod cannot run on this node, in Kubernetes' words; "" if it can."""
+        """Why the pod cannot run on this node, in Kubernetes' wording; "" if it can."""
         return next((rule.reason for rule in self.rules if (labels.get(rule.key) in rule.values) != rule.among), "")
 
     def score(self, labels: Labels) -> int:
@@ -65,7 +65,7 @@ NO_NEIGHBOURS = Neighbours()
 
 
 def repels(pod: core.Pod) -> bool:
-    """Whether the pod has required anti-affinity, and so keeps other pods away."""
+    """Whether the pod has required anti-affinity, and so repels other pods."""
     return bool(pod.spec.affinity.podAntiAffinity.requiredDuringSchedulingIgnoredDuringExecution)
 
 
@@ -79,7 +79,7 @@ def depends_on_others(pod: core.Pod) -> bool:
 
 def neighbours_of(pod: core.Pod, placed: Sequence[Placed], nodes: Sequence[Host], labels_of: LabelsOf) -> Neighbours:
     """The constraints on ``pod`` from the ``placed`` pods. ``nodes``: all nodes of the cluster."""
-    rules = [*_together(pod, placed, nodes, labels_of), *_apart(pod, placed, labels_of)]
+    rules = [*_together(pod, placed, nodes, labels_of), *_anti_affinity_rules(pod, placed, labels_of)]
     points: Counter[tuple[str, str]] = Counter()
     affinity = pod.spec.affinity
     for sign, terms in (
@@ -96,26 +96,26 @@ def neighbours_of(pod: core.Pod, placed: Sequence[Placed], nodes: Sequence[Host]
         if constraint.whenUnsatisfiable == "ScheduleAnyway":
             points.subtract({(key, value): count for value, count in counts.items()})
         else:
-            rules.append(_even(constraint, pod, counts))
+            rules.append(_spread_rule(constraint, pod, counts))
     return Neighbours(tuple(rules), points)
 
 
 def _together(pod: core.Pod, placed: Sequence[Placed], nodes: Sequence[Host], labels_of: LabelsOf) -> Iterable[Rule]:
     """The rules for required affinity. The first pod of a group, which matches its own terms, may go anywhere."""
     terms = pod.spec.affinity.podAffinity.requiredDuringSchedulingIgnoredDuringExecution
-    there = [p.node for p in placed if terms and all(_selects(term, pod, p.pod, labels_of) for term in terms)]
-    if not there and all(_selects(term, pod, pod, labels_of) for term in terms):
-        there = [*nodes]
+    hosts = [p.node for p in placed if terms and all(_selects(term, pod, p.pod, labels_of) for term in terms)]
+    if not hosts and all(_selects(term, pod, pod, labels_of) for term in terms):
+        hosts = [*nodes]
     for term in terms:
-        yield Rule(term.topologyKey, _values(term.topologyKey, there), True, "node(s) didn't match pod affinity rules")
+        yield Rule(term.topologyKey, _values(term.topologyKey, hosts), True, "node(s) didn't match pod affinity rules")
 
 
-def _apart(pod: core.Pod, placed: Sequence[Placed], labels_of: LabelsOf) -> Iterable[Rule]:
+def _anti_affinity_rules(pod: core.Pod, placed: Sequence[Placed], labels_of: LabelsOf) -> Iterable[Rule]:
     """The rules for required anti-affinity, which works both ways: that of the pod and that of the placed pods."""
     for term in pod.spec.affinity.podAntiAffinity.requiredDuringSchedulingIgnoredDuringExecution:
-        there = [other.node for other in placed if _selects(term, pod, other.pod, labels_of)]
+        hosts = [other.node for other in placed if _selects(term, pod, other.pod, labels_of)]
         reason = "node(s) didn't match pod anti-affinity rules"
-        yield Rule(term.topologyKey, _values(term.topologyKey, there), False, reason)
+        yield Rule(term.topologyKey, _values(term.topologyKey, hosts), False, reason)
     for other in placed:
         for term in other.pod.spec.affinity.podAntiAffinity.requiredDuringSchedulingIgnoredDuringExecution:
             if _selects(term, other.pod, pod, labels_of):
@@ -133,19 +133,21 @@ def _selects(term: core.PodAffinityTerm, owner: core.Pod, other: core.Pod, label
     named = namespace in (term.namespaces or ([] if anywhere else [owner.metadata.namespace]))
     if not named and not (anywhere and _matches(term.namespaceSelector, labels_of(namespace))):
         return False
-    alike = _alike(owner, term.matchLabelKeys, "In") + _alike(owner, term.mismatchLabelKeys, "NotIn")
+    alike = _label_key_requirements(owner, term.matchLabelKeys, "In") + _label_key_requirements(
+        owner, term.mismatchLabelKeys, "NotIn"
+    )
     return term.HasField("labelSelector") and _matches(term.labelSelector, other.metadata.labels, alike)
 
 
-def _alike(pod: core.Pod, keys: Iterable[str], operator: str) -> tuple[Requirement, ...]:
+def _label_key_requirements(pod: core.Pod, keys: Iterable[str], operator: str) -> tuple[Requirement, ...]:
     """Conditions on other pods: their labels ``keys`` must have the values of ``pod``, or with NotIn other values."""
     labels = pod.metadata.labels
     return tuple(Requirement(key, operator, frozenset([labels[key]])) for key in keys if key in labels)
 
 
-def _matches(selector: LabelSelector, labels: Labels, more: tuple[Requirement, ...] = ()) -> bool:
+def _matches(selector: LabelSelector, labels: Labels, extra: tuple[Requirement, ...] = ()) -> bool:
     try:
-        return Selector(from_message(selector).requirements + more).matches(labels)
+        return Selector(from_message(selector).requirements + extra).matches(labels)
     except SelectorError:  # stored by a server that did not validate it
         return False
 
@@ -165,7 +167,7 @@ def _spread(
         )
 
     counts = dict.fromkeys(_values(constraint.topologyKey, filter(is_eligible, nodes)), 0)
-    if not constraint.labelSelector.ListFields() and not _alike(pod, constraint.matchLabelKeys, "In"):
+    if not constraint.labelSelector.ListFields() and not _label_key_requirements(pod, constraint.matchLabelKeys, "In"):
         return counts  # as in Kubernetes, an empty selector counts no pods
     for other, node in placed:
         same = other.metadata.namespace == pod.metadata.namespace and not meta.is_deleting(other)
@@ -175,11 +177,11 @@ def _spread(
 
 
 def _counts(constraint: core.TopologySpreadConstraint, owner: core.Pod, other: core.Pod) -> bool:
-    alike = _alike(owner, constraint.matchLabelKeys, "In")
+    alike = _label_key_requirements(owner, constraint.matchLabelKeys, "In")
     return constraint.HasField("labelSelector") and _matches(constraint.labelSelector, other.metadata.labels, alike)
 
 
-def _even(constraint: core.TopologySpreadConstraint, pod: core.Pod, counts: Mapping[str, int]) -> Rule:
+def _spread_rule(constraint: core.TopologySpreadConstraint, pod: core.Pod, counts: Mapping[str, int]) -> Rule:
     """Allow only domains that would have at most maxSkew pods more than the emptiest one, with the pod included."""
     least = min(counts.values(), default=0) if len(counts) >= constraint.minDomains else 0
     limit = least + constraint.maxSkew - _counts(constraint, pod, pod)

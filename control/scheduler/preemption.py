@@ -17,7 +17,7 @@ BudgetsOf = Callable[[str], Iterable[PodDisruptionBudget]]
 
 
 class Plan(NamedTuple):
-    """The node for the pod, and the pods to evict. ``guarded``: how many evictions violate a disruption budget."""
+    """The node for the pod, and the pods to evict. ``guarded`` counts the disruption budget violations."""
 
     node: str
     victims: tuple[PodRecord, ...]
@@ -27,9 +27,9 @@ class Plan(NamedTuple):
 def plan_preemption(
     pod: core.Pod, record: PodRecord, nodes: Iterable[NodeInfo], budgets_of: BudgetsOf = lambda key: ()
 ) -> Plan | None:
-    """The plan that does the least damage, or None if no node can help.
+    """The least disruptive plan, or None if preemption helps on no node.
 
-    Its victims are the fewest guarded ones, then those of the lowest priority, then the fewest.
+    Plans are compared by disruption budget violations, then by the victims' priorities, then by their number.
     """
     plans = (_plan(pod, record, info, budgets_of) for info in nodes)
     return min((plan for plan in plans if plan.victims), key=_cost, default=None)
@@ -41,30 +41,31 @@ def _cost(plan: Plan) -> tuple[int, int, int, int]:
 
 
 def _plan(pod: core.Pod, record: PodRecord, info: NodeInfo, budgets_of: BudgetsOf) -> Plan:
-    """Evict pods of lower priority until the pod fits. As many as possible stay, guarded and important ones first."""
+    """Evict pods of lower priority until the pod fits. Spares as many as possible, by budget and then by priority."""
     lower = sorted(
-        (one for one in info.pods.values() if one.priority < record.priority), key=lambda one: (-one.priority, one.key)
+        (other for other in info.pods.values() if other.priority < record.priority),
+        key=lambda other: (-other.priority, other.key),
     )
-    node = info.but({one.key for one in lower})
+    node = info.but({other.key for other in lower})
     if not lower or not fits(pod, record, node):
         return Plan(info.name, (), 0)
-    guarded, victims = _guarded(lower, budgets_of), []
-    for one in sorted(lower, key=lambda one: one.key not in guarded):
-        node.add(one)
+    guarded, victims = _violating_pods(lower, budgets_of), []
+    for other in sorted(lower, key=lambda other: other.key not in guarded):
+        node.add(other)
         if not fits(pod, record, node):
-            node.remove(one.key)
-            victims.append(one)
-    return Plan(info.name, tuple(victims), sum(one.key in guarded for one in victims))
+            node.remove(other.key)
+            victims.append(other)
+    return Plan(info.name, tuple(victims), sum(victim.key in guarded for victim in victims))
 
 
-def _guarded(lower: Sequence[PodRecord], budgets_of: BudgetsOf) -> set[str]:
+def _violating_pods(lower: Sequence[PodRecord], budgets_of: BudgetsOf) -> set[str]:
     """The pods whose eviction would violate a budget if the less important pods are evicted first."""
     left: dict[str, int] = {}
     guarded = set()
-    for one in reversed(lower):
-        for budget in budgets_of(one.key):
+    for record in reversed(lower):
+        for budget in budgets_of(record.key):
             name = meta.key(budget)
             left[name] = left.get(name, budget.status.disruptionsAllowed) - 1
             if left[name] < 0:
-                guarded.add(one.key)
+                guarded.add(record.key)
     return guarded

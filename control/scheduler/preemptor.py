@@ -21,45 +21,49 @@ class Preemptor:
     def __init__(self, client: Client, recorder: EventRecorder, pods: Informer[core.Pod]) -> None:
         self.client, self.recorder, self.pods = client, recorder, pods
         self.budgets: Informer[PodDisruptionBudget] = Informer(client, PodDisruptionBudget)
-        self._kept: dict[str, PodRecord] = {}  # reservations by pod, each with its node
-        self._leaving: dict[str, frozenset[str]] = {}
+        self._reservations: dict[str, PodRecord] = {}  # reservations by pod, each with its node
+        self._victims: dict[str, frozenset[str]] = {}
 
     def node_of(self, key: str) -> str:
         """The node that has a reservation for the pod, or ""."""
-        return self._kept[key].node if key in self._kept else ""
+        return self._reservations[key].node if key in self._reservations else ""
 
     def forget(self, key: str) -> bool:
         """Drop the reservation of a pod that is bound or gone. Returns whether there was one."""
-        self._leaving.pop(key, None)
-        return self._kept.pop(key, None) is not None
+        self._victims.pop(key, None)
+        return self._reservations.pop(key, None) is not None
 
     def seen_by(self, record: PodRecord, nodes: Sequence[NodeInfo]) -> Sequence[NodeInfo]:
-        """``nodes`` as a pod may use them: reservations for others of the same or a higher priority count as used."""
-        others = [one for one in self._kept.values() if one.priority >= record.priority and one.key != record.key]
+        """``nodes`` as a pod sees them: reservations for other pods of equal or higher priority count as used."""
+        others = [
+            other
+            for other in self._reservations.values()
+            if other.priority >= record.priority and other.key != record.key
+        ]
         if not others:
             return nodes
-        return [info.but(more=(one for one in others if one.node == info.name)) for info in nodes]
+        return [info.but(more=(other for other in others if other.node == info.name)) for info in nodes]
 
     def plan(self, pod: core.Pod, record: PodRecord, nodes: Sequence[NodeInfo]) -> Plan | None:
         """Choose the pods to evict for a pod that fits nowhere, and reserve their node.
 
         None if that does not help, or if pods that were evicted for it are still terminating.
         """
-        if any(self._leaving.get(record.key, frozenset()) & info.pods.keys() for info in nodes):
+        if any(self._victims.get(record.key, frozenset()) & info.pods.keys() for info in nodes):
             return None
         self.forget(record.key)
         preemption = (
             plan_preemption(pod, record, nodes, self._budgets_of) if pod.spec.preemptionPolicy != "Never" else None
         )
         if preemption is not None:
-            self._kept[record.key] = record_of(pod, preemption.node)
-            self._leaving[record.key] = frozenset(victim.key for victim in preemption.victims)
+            self._reservations[record.key] = record_of(pod, preemption.node)
+            self._victims[record.key] = frozenset(victim.key for victim in preemption.victims)
         return preemption
 
     def _budgets_of(self, key: str) -> list[PodDisruptionBudget]:
-        near = [one for one in self.budgets.list() if one.metadata.namespace == meta.split_key(key)[0]]
-        pod = self.pods.get(key) if near else None
-        return [one for one in near if pod is not None and covers(one, pod.metadata.labels)]
+        budgets = [budget for budget in self.budgets.list() if budget.metadata.namespace == meta.split_key(key)[0]]
+        pod = self.pods.get(key) if budgets else None
+        return [budget for budget in budgets if pod is not None and covers(budget, pod.metadata.labels)]
 
     async def displace(self, pod: core.Pod, plan: Plan) -> None:
         """Delete the victims, each within its grace period."""

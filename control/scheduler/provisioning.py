@@ -1,4 +1,4 @@
-"""Where volumes for a claim can be made: topologies of its class, and free storage of its driver. Pure.
+"""Where a claim's volume can be provisioned: the topologies of its class, and the capacity of its driver. Pure.
 
 Source: Kubernetes' pages "Storage Classes" (allowed topologies) and "Storage Capacity".
 """
@@ -16,14 +16,14 @@ class Provisioning:
     """The requirements for the node of a claim that has no volume yet."""
 
     existing: tuple[core.PersistentVolume, ...] = ()
-    """Volumes that fit the claim. One that the node reaches is taken before a new one is made."""
+    """Volumes that match the claim. One that the node can access is preferred to provisioning a new one."""
     topologies: tuple[Mapping[str, frozenset[str]], ...] = ()
     """The node has the labels of one of these."""
     places: tuple[selectors.Selector, ...] | None = None
-    """The parts of the cluster with enough free storage; None if the driver does not report any."""
+    """The topology segments with enough free storage; None if the driver does not report capacity."""
 
     def refusal(self, labels: Mapping[str, str], node: str) -> str:
-        """Why the node cannot have a volume for the claim, in Kubernetes' words; "" if it can."""
+        """Why the node cannot have a volume for the claim, in Kubernetes' wording; "" if it can."""
         if any(claims.reachable(volume, labels, node) for volume in self.existing):
             return ""
         if self.topologies and not any(
@@ -44,29 +44,29 @@ def provisioning_of(
 ) -> Provisioning | None:
     """The requirements for the node of a claim whose class has a provisioner; None if any node will do.
 
-    ``driver`` is the provisioner's, if it is a storage driver.
+    ``driver`` is the provisioner's CSIDriver, if it has one.
     """
     topologies = tuple(
-        {each.key: frozenset(each.values) for each in term.matchLabelExpressions}
+        {expression.key: frozenset(expression.values) for expression in term.matchLabelExpressions}
         for term in storage_class.allowedTopologies
     )
     places = None
     if driver is not None and driver.spec.storageCapacity:
-        wanted = claims.size(claim.spec.resources.requests)
+        size = claims.size(claim.spec.resources.requests)
         places = tuple(
-            selectors.from_message(each.nodeTopology)
-            for each in capacities()
-            if each.storageClassName == storage_class.metadata.name
-            and each.HasField("nodeTopology")
-            and _largest(each) >= wanted
+            selectors.from_message(capacity.nodeTopology)
+            for capacity in capacities()
+            if capacity.storageClassName == storage_class.metadata.name
+            and capacity.HasField("nodeTopology")
+            and _max_volume_size(capacity) >= size
         )
     if not topologies and places is None:
         return None
     return Provisioning(tuple(volume for volume in volumes if claims.fits(volume, claim)), topologies, places)
 
 
-def _largest(capacity: CSIStorageCapacity) -> int:
-    """The size of the largest volume that can be made, in bytes; -1 if the driver does not know."""
+def _max_volume_size(capacity: CSIStorageCapacity) -> int:
+    """The size of the largest volume that can be provisioned, in bytes; -1 if the driver does not report it."""
     for field in ("maximumVolumeSize", "capacity"):
         if capacity.HasField(field):
             return quantity.whole(getattr(capacity, field).string)

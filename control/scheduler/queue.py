@@ -1,8 +1,8 @@
 """Pods waiting for a node: highest priority first, then oldest. Pure: the clock is an argument.
 
-A pod for which no node fits *rests* until a relevant change (``wake``), and at least for its back-off: 1 s, doubling up
-to 10 s, as in Kubernetes' scheduler. It is also retried after ``RETRY_AFTER_S``, in case a change was not recognised as
-relevant.
+A pod for which no node fits is *unschedulable* until a relevant change (``wake``), and at least for its back-off: 1 s,
+doubling up to 10 s, as in Kubernetes' scheduler. It is also retried after ``RETRY_AFTER_S``, in case a change was not
+recognised as relevant.
 """
 
 import heapq
@@ -24,19 +24,19 @@ class Entry:
     attempts: int = 0
     refused_by: frozenset[str] = field(default_factory=frozenset)
     ready_at: float = 0.0
-    """No try before this time."""
+    """The earliest time of the next attempt."""
     generation: int = 0
 
 
 class Queue:
-    """Active pods (a heap by priority), resting pods (a set of keys), and timed retries (a heap by time)."""
+    """Active pods (a heap by priority), unschedulable pods (a set of keys), and timed retries (a heap by time)."""
 
     def __init__(self) -> None:
         self._entries: dict[str, Entry] = {}
         self._active: list[tuple[int, float, str, int]] = []
-        self._later: list[tuple[float, str, int]] = []
-        self._resting: set[str] = set()
-        self._in_hand: set[str] = set()
+        self._timers: list[tuple[float, str, int]] = []
+        self._unschedulable: set[str] = set()
+        self._in_flight: set[str] = set()
         self._missed: dict[str, set[str]] = {}
 
     def __len__(self) -> int:
@@ -46,58 +46,58 @@ class Queue:
         return key in self._entries
 
     def add(self, key: str, priority: int, now: float) -> None:
-        """Queue a new or changed pod for an immediate try."""
+        """Queue a new or changed pod for an immediate attempt."""
         entry = self._entries.get(key)
         if entry is None:
             entry = self._entries[key] = Entry(key, priority, now)
         entry.priority = priority
-        if key in self._in_hand:
+        if key in self._in_flight:
             self._missed.setdefault(key, set()).add("*")
         else:
             self._activate(entry)
 
     def remove(self, key: str) -> None:
-        """Remove a pod that is gone or has a node."""
+        """Remove a pod that was deleted or bound."""
         self._entries.pop(key, None)
-        self._resting.discard(key)
-        self._in_hand.discard(key)
+        self._unschedulable.discard(key)
+        self._in_flight.discard(key)
         self._missed.pop(key, None)
 
     def pop(self, now: float) -> Entry | None:
-        """The next pod to try, or None. It stays known until ``remove`` or ``rest``."""
+        """The next pod to try, or None. It stays in the queue until ``remove`` or ``rest``."""
         self._promote(now)
         while self._active:
             _, _, key, generation = heapq.heappop(self._active)
             entry = self._entries.get(key)
             if entry is not None and entry.generation == generation:
-                self._in_hand.add(key)
+                self._in_flight.add(key)
                 return entry
         return None
 
     def rest(self, key: str, refused_by: Iterable[str], now: float) -> None:
-        """Let a pod rest for which no node fits. After a relevant change during the try, it waits only its back-off."""
+        """Park a pod for which no node fits. After a relevant change during the attempt, only its back-off applies."""
         entry = self._entries.get(key)
         if entry is None:
             return
-        self._in_hand.discard(key)
+        self._in_flight.discard(key)
         entry.attempts += 1
         entry.refused_by = frozenset(refused_by)
         entry.ready_at = now + min(BACKOFF_INITIAL_S * 2 ** (entry.attempts - 1), BACKOFF_MAX_S)
         missed = self._missed.pop(key, set())
-        if _helps(missed, entry.refused_by):
+        if _is_relevant(missed, entry.refused_by):
             self._schedule(entry, entry.ready_at)
         else:
-            self._resting.add(key)
+            self._unschedulable.add(key)
             self._schedule(entry, now + RETRY_AFTER_S)
 
     def wake(self, causes: Iterable[str], now: float) -> None:
-        """Retry resting pods after a change. ``causes`` names the filters that it may affect; ``*`` stands for all."""
-        what = set(causes)
-        for key in self._in_hand:
-            self._missed.setdefault(key, set()).update(what)
-        for key in [key for key in self._resting if _helps(what, self._entries[key].refused_by)]:
+        """Retry unschedulable pods after a change. ``causes`` names the filters that it may affect; ``*`` means all."""
+        filters = set(causes)
+        for key in self._in_flight:
+            self._missed.setdefault(key, set()).update(filters)
+        for key in [key for key in self._unschedulable if _is_relevant(filters, self._entries[key].refused_by)]:
             entry = self._entries[key]
-            self._resting.discard(key)
+            self._unschedulable.discard(key)
             if entry.ready_at <= now:
                 self._activate(entry)
             else:
@@ -105,13 +105,13 @@ class Queue:
 
     def next_at(self) -> float | None:
         """The time of the next timed retry, or None."""
-        while self._later and not self._current(self._later[0][1], self._later[0][2]):
-            heapq.heappop(self._later)
-        return self._later[0][0] if self._later else None
+        while self._timers and not self._current(self._timers[0][1], self._timers[0][2]):
+            heapq.heappop(self._timers)
+        return self._timers[0][0] if self._timers else None
 
     def _promote(self, now: float) -> None:
-        while self._later and self._later[0][0] <= now:
-            _, key, generation = heapq.heappop(self._later)
+        while self._timers and self._timers[0][0] <= now:
+            _, key, generation = heapq.heappop(self._timers)
             if self._current(key, generation):
                 self._activate(self._entries[key])
 
@@ -120,14 +120,14 @@ class Queue:
         return entry is not None and entry.generation == generation
 
     def _activate(self, entry: Entry) -> None:
-        self._resting.discard(entry.key)
+        self._unschedulable.discard(entry.key)
         entry.generation += 1
         heapq.heappush(self._active, (-entry.priority, entry.added, entry.key, entry.generation))
 
     def _schedule(self, entry: Entry, at: float) -> None:
         entry.generation += 1
-        heapq.heappush(self._later, (at, entry.key, entry.generation))
+        heapq.heappush(self._timers, (at, entry.key, entry.generation))
 
 
-def _helps(causes: set[str], refused_by: frozenset[str]) -> bool:
+def _is_relevant(causes: set[str], refused_by: frozenset[str]) -> bool:
     return "*" in causes or not refused_by or bool(causes & refused_by)

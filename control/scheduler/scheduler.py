@@ -93,11 +93,11 @@ class Scheduler:
                 await self._idle()
                 continue
             pod = self.pods.get(entry.key)
-            if pod is None or not self._wants_node(pod):
+            if pod is None or not self._needs_scheduling(pod):
                 self.queue.remove(entry.key)
                 continue
             try:
-                await Steps(self._place(pod, tasks))
+                await Steps(self._schedule_pod(pod, tasks))
             except Exception as err:  # any exception: one bad pod must not block all others
                 log.exception("scheduling failed, will retry", extra={"pod": entry.key})
                 self.recorder.warning(pod, "FailedScheduling", f"the scheduler failed on this pod: {err}")
@@ -114,17 +114,17 @@ class Scheduler:
         except TimeoutError:
             return
 
-    async def _place(self, pod: core.Pod, tasks: asyncio.TaskGroup) -> None:
+    async def _schedule_pod(self, pod: core.Pod, tasks: asyncio.TaskGroup) -> None:
         began = time.perf_counter()
         nodes = self.cache.nodes()
-        near = NO_NEIGHBOURS
+        neighbours = NO_NEIGHBOURS
         if self.cache.repelling or depends_on_others(pod):
-            near = surroundings(pod, nodes, self.pods.get, self._labels_of)
+            neighbours = surroundings(pod, nodes, self.pods.get, self._labels_of)
         if pod.spec.volumes:
             await self.binder.prepare(pod, tasks)
         claimed = await self.devices.claimed(pod, tasks) if pod.spec.resourceClaims else None
         bare = record_of(pod)
-        record = replace(bare, storage=self.binder.storage(pod), neighbours=near, claimed=claimed)
+        record = replace(bare, storage=self.binder.storage(pod), neighbours=neighbours, claimed=claimed)
         seen = self.preemptor.seen_by(record, nodes)
         decision = decide(pod, record, seen, self._first)
         self._first = (self._first + decision.asked) % max(len(nodes), 1)
@@ -132,9 +132,9 @@ class Scheduler:
         if decision.node is None:
             if plan := self.preemptor.plan(pod, record, seen):
                 tasks.create_task(self.preemptor.displace(pod, plan), name=f"displace-{record.key}")
-            self._refuse(pod, decision, tasks)
+            self._report_unschedulable(pod, decision, tasks)
             if claimed is not None and claimed.allocated:
-                tasks.create_task(self._give_back(pod, claimed), name=f"devices-{record.key}")
+                tasks.create_task(self._deallocate(pod, claimed), name=f"devices-{record.key}")
             return
         self.cache.assume(replace(bare, node=decision.node))
         self.binder.assume(pod, record.storage, decision.node)
@@ -145,7 +145,7 @@ class Scheduler:
 
     @property
     def devices(self) -> "DeviceBinder":
-        """Gives pods the devices that they claim. It is loaded for the first of them."""
+        """Allocates the devices that pods claim. It is loaded for the first such pod."""
         if self._devices is None:
             from control.scheduler.devices.binder import DeviceBinder
 
@@ -159,7 +159,7 @@ class Scheduler:
         obj = self.namespaces.get(namespace)
         return obj.metadata.labels if obj is not None else {}
 
-    def _refuse(self, pod: core.Pod, decision: Decision, tasks: asyncio.TaskGroup) -> None:
+    def _report_unschedulable(self, pod: core.Pod, decision: Decision, tasks: asyncio.TaskGroup) -> None:
         key = meta.key(pod)
         self.queue.rest(key, decision.refused_by, self.now())
         self.recorder.warning(pod, "FailedScheduling", decision.message)
@@ -180,11 +180,11 @@ class Scheduler:
         except errors.ApiError as err:
             log.debug("cannot write pod condition", extra={"pod": meta.key(pod), "cause": err.message})
 
-    async def _give_back(self, pod: core.Pod, claimed: "Claimed") -> None:
+    async def _deallocate(self, pod: core.Pod, claimed: "Claimed") -> None:
         try:
             await self.devices.give_back(pod, claimed)
-        except errors.ApiError as err:  # the pod is tried again, and then this, too
-            log.debug("cannot give devices back", extra={"pod": meta.key(pod), "cause": err.message})
+        except errors.ApiError as err:  # this is retried with the pod's next attempt
+            log.debug("cannot deallocate devices", extra={"pod": meta.key(pod), "cause": err.message})
 
     async def _bind(self, pod: core.Pod, node: str, storage: Storage, claimed: "Claimed | None") -> None:
         key = meta.key(pod)
@@ -193,8 +193,8 @@ class Scheduler:
                 await self.devices.provide(pod, claimed)
             if storage.waiting:
                 await self.binder.provide(pod, storage, node)
-            named = (pod.metadata.namespace, pod.metadata.name, node, pod.metadata.uid)
-            has_event = await self.client.bind(*named, with_event=True)
+            binding = (pod.metadata.namespace, pod.metadata.name, node, pod.metadata.uid)
+            has_event = await self.client.bind(*binding, with_event=True)
         except errors.ApiError as err:
             self._binding_failed(pod, key, err)
         else:
@@ -215,14 +215,14 @@ class Scheduler:
 
     # -- changes -------------------------------------------------------------------------------------------------
 
-    def _wants_node(self, pod: core.Pod) -> bool:
-        ours = (pod.spec.schedulerName or NAME) == self.name
+    def _needs_scheduling(self, pod: core.Pod) -> bool:
+        is_responsible = (pod.spec.schedulerName or NAME) == self.name
         waiting = not pod.spec.nodeName and not meta.is_deleting(pod) and not is_over(pod)
-        return ours and waiting and not pod.spec.schedulingGates and not devices.lacks_claims(pod)
+        return is_responsible and waiting and not pod.spec.schedulingGates and not devices.lacks_claims(pod)
 
     def _pod_changed(self, old: core.Pod | None, new: core.Pod | None) -> None:
         key = meta.key(new if new is not None else old)
-        if new is not None and self._wants_node(new):
+        if new is not None and self._needs_scheduling(new):
             if old is None or not _same_spec(old, new) or key not in self.queue:
                 self.queue.add(key, new.spec.priority, self.now())
                 self._changed.set()
@@ -246,7 +246,7 @@ class Scheduler:
             self._wake("neighbours")  # the emptiest domain of a topology spread may be gone
             return
         self.cache.set_node(new)
-        if old is None or _offer(old) != _offer(new):
+        if old is None or _scheduling_fields(old) != _scheduling_fields(new):
             self._wake(*NODE_CAUSES)
 
     def _wake(self, *causes: str) -> None:
@@ -258,7 +258,7 @@ def _same_spec(old: core.Pod, new: core.Pod) -> bool:
     return old.metadata.uid == new.metadata.uid and old.spec == new.spec and old.metadata.labels == new.metadata.labels
 
 
-def _offer(node: core.Node) -> tuple[Any, ...]:
+def _scheduling_fields(node: core.Node) -> tuple[Any, ...]:
     """The fields of a node that matter to the filters. Its heartbeats do not."""
     ready = meta.condition_is(node.status.conditions, "Ready")
     allocatable = sorted((name, value.string) for name, value in node.status.allocatable.items())

@@ -23,24 +23,26 @@ class Storage:
     waiting: tuple[str, ...] = ()
     """The names of claims that are bound once the pod's node is known."""
     provisioned: tuple[Provisioning, ...] = ()
-    """For claims whose new volumes cannot be everywhere: where they can be."""
+    """The topology constraints of the claims whose volumes cannot be provisioned everywhere."""
     has_room: Callable[[str], bool] = lambda node: True
-    """Whether a node can have so many volumes of the pod's drivers."""
+    """Whether the pod's volumes fit within a node's volume limits."""
     exclusive: frozenset[str] = frozenset()
     """The keys of the claims with the access mode ReadWriteOncePod."""
     exclusive_nodes: frozenset[str] = frozenset()
     """The nodes on which other pods use one of these."""
 
     def refusal(self, labels: Mapping[str, str], node: str) -> str:
-        """Why the pod cannot run on this node, in Kubernetes' words; "" if it can."""
+        """Why the pod cannot run on this node, in Kubernetes' wording; "" if it can."""
         if self.missing:
             return self.missing
         if not all(claims.reachable(volume, labels, node) for volume in self.bound) or self.nodes - {node}:
             return "node(s) had volume node affinity conflict"
         if not all(any(claims.reachable(volume, labels, node) for volume in choice) for choice in self.choices):
             return "node(s) didn't find available persistent volumes to bind"
-        if why := next((why for each in self.provisioned if (why := each.refusal(labels, node))), ""):
-            return why
+        if reason := next(
+            (reason for provisioning in self.provisioned if (reason := provisioning.refusal(labels, node))), ""
+        ):
+            return reason
         return "" if self.has_room(node) else "node(s) exceed max volume count"
 
 

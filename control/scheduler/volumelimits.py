@@ -9,7 +9,7 @@ from protos.k8s import core_v1_pb2 as core
 from protos.k8s.storage_v1_pb2 import CSINode, StorageClass
 
 Volume = tuple[str, str]
-"""A volume of a driver: (driver, name). A volume that is still to be made has the name of its claim."""
+"""A volume of a driver: (driver, name). A volume that is not provisioned yet has the name of its claim."""
 
 
 def volumes_of(
@@ -34,15 +34,15 @@ def volumes_of(
     return volumes
 
 
-def has_room(node: CSINode | None, wanted: set[Volume], others: Callable[[], Iterable[set[Volume]]]) -> bool:
-    """Whether a node can have the volumes ``wanted`` beside those of its pods, which ``others`` returns."""
-    drivers = {driver for driver, _ in wanted}
+def has_room(node: CSINode | None, requested: set[Volume], others: Callable[[], Iterable[set[Volume]]]) -> bool:
+    """Whether a node can attach the ``requested`` volumes in addition to its pods', which ``others`` returns."""
+    drivers = {driver for driver, _ in requested}
     limits = {
-        each.name: each.allocatable.count
-        for each in (node.spec.drivers if node is not None else ())
-        if each.name in drivers and each.allocatable.HasField("count")
+        driver_info.name: driver_info.allocatable.count
+        for driver_info in (node.spec.drivers if node is not None else ())
+        if driver_info.name in drivers and driver_info.allocatable.HasField("count")
     }
     if not limits:
         return True
-    counts = Counter(driver for driver, _ in wanted.union(*others()))
+    counts = Counter(driver for driver, _ in requested.union(*others()))
     return all(counts[driver] <= limit for driver, limit in limits.items())

@@ -18,7 +18,7 @@ TTL_S = 5
 """How long clients may cache an answer, seconds. Short, because endpoints change."""
 SPECIFICATION = "1.1.0"
 ALIASES_MAX = 8
-"""How many ExternalName services in a row are followed. They may form a circle."""
+"""The maximum length of a chain of ExternalName services. They may form a cycle."""
 REVERSE = (".in-addr.arpa", ".ip6.arpa")
 
 
@@ -42,7 +42,7 @@ class Directory(Protocol):
 
 
 def resolve(name: str, kind: int, zone: str, directory: Directory) -> Answer | None:
-    """Answer for ``name`` (lower case, no final dot) and ``kind`` (a QTYPE). None: the name is not the cluster's."""
+    """Resolve ``name`` (lower case, no final dot) and ``kind`` (a QTYPE). None if the name is not the cluster's."""
     if name.endswith(REVERSE):
         return _reverse(name, kind, zone, directory)
     if name != zone and not name.endswith(f".{zone}"):
@@ -78,7 +78,7 @@ def addresses_of_name(name: str, zone: str, directory: Directory) -> list[str]:
 
 
 def authority(zone: str) -> RR:
-    """Return the zone's SOA record, which says how long clients may cache that a name does not exist."""
+    """Return the zone's SOA record, which sets how long clients may cache a negative response."""
     times = (1, 7200, 1800, 86400, TTL_S)  # serial, refresh, retry, expire, negative answers
     return _record(zone, QTYPE.SOA, SOA(f"ns.dns.{zone}", f"hostmaster.{zone}", times))
 
@@ -92,7 +92,7 @@ def _record(name: str, kind: int, data: object) -> RR:
 
 
 def _addresses(name: str, kind: int, addresses: Iterable[str]) -> tuple[RR, ...]:
-    """Return A or AAAA records, whichever ``kind`` asks for."""
+    """Return A or AAAA records, depending on ``kind``."""
     version, data = {QTYPE.A: (4, A), QTYPE.AAAA: (6, AAAA)}.get(kind, (0, A))
     return tuple(_record(name, kind, data(a)) for a in addresses if ipaddress.ip_address(a).version == version)
 
@@ -144,9 +144,9 @@ def _cluster_ips(service: Service) -> list[str]:
 
 
 def _hosts(slices: Iterable[EndpointSlice]) -> Iterator[tuple[str, str]]:
-    """Yield (address, host name) of the ready endpoints. The host name defaults to one made from the address."""
-    for one in slices:
-        for endpoint in one.endpoints:
+    """Yield (address, hostname) of the ready endpoints. The hostname defaults to one derived from the address."""
+    for endpoint_slice in slices:
+        for endpoint in endpoint_slice.endpoints:
             if endpoint.conditions.ready or not endpoint.conditions.HasField("ready"):
                 for address in endpoint.addresses:
                     yield address, endpoint.hostname or _dashed(address)
@@ -170,14 +170,14 @@ def _ports(
     base = _fqdn(service, zone)
     targets: dict[tuple[int, str], list[str]] = {}
     if _is_headless(service):
-        for one in slices:
-            numbers = [p.port for p in one.ports if _is_asked(p.name, p.protocol, port, protocol)]
-            for address, host in _hosts([one]):
+        for endpoint_slice in slices:
+            numbers = [p.port for p in endpoint_slice.ports if _matches_port(p.name, p.protocol, port, protocol)]
+            for address, host in _hosts([endpoint_slice]):
                 for number in numbers:
                     targets.setdefault((number, f"{host}.{base}"), []).append(address)
     else:
         for p in service.spec.ports:
-            if _is_asked(p.name, p.protocol, port, protocol):
+            if _matches_port(p.name, p.protocol, port, protocol):
                 targets[(p.port, base)] = _cluster_ips(service)
     if not targets:
         return NO_NAME if port else NO_DATA
@@ -188,8 +188,8 @@ def _ports(
     return Answer(records, tuple(record for group in every for record in group))
 
 
-def _is_asked(name: str, protocol: str, port: str, wanted: str) -> bool:
-    return bool(name) and (not port or (name, (protocol or "TCP").lower()) == (port, wanted))
+def _matches_port(name: str, protocol: str, port: str, port_protocol: str) -> bool:
+    return bool(name) and (not port or (name, (protocol or "TCP").lower()) == (port, port_protocol))
 
 
 # -- from address to name ----------------------------------------------------------------------------------------
@@ -201,9 +201,9 @@ def _reverse(name: str, kind: int, zone: str, directory: Directory) -> Answer | 
         return None
     services = [_fqdn(service, zone) for service in directory.services_at(address)]
     names = services or [
-        f"{host}.{_fqdn(service_of(one), zone)}"
-        for one in directory.slices_at(address)
-        for known, host in _hosts([one])
+        f"{host}.{_fqdn(service_of(endpoint_slice), zone)}"
+        for endpoint_slice in directory.slices_at(address)
+        for known, host in _hosts([endpoint_slice])
         if known == address
     ]
     if not names:

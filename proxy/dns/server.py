@@ -16,7 +16,7 @@ RETRY_S = 5.0
 
 
 class Resolver(server.Resolver):
-    """Answers queries: for the cluster's names by itself, for all others with ``upstream``."""
+    """Resolves the cluster's names locally, and forwards all other queries to ``upstream``."""
 
     def __init__(self, zone: str, directory: Directory, upstream: Upstream) -> None:
         super().__init__(upstream, (authority(zone),))
@@ -41,7 +41,7 @@ async def serve(resolver: Resolver, address: str) -> None:
 
 @asynccontextmanager
 async def serving(resolver: Resolver, address: str, port: int = PORT) -> AsyncIterator[int]:
-    """Serve UDP and TCP for the length of the block; yields the port. Raises OSError if it is in use."""
+    """Serve UDP and TCP for the duration of the block; yields the port. Raises OSError if it is in use."""
     tcp, udp = server.bound(address, port)
     let_in(tcp)
     let_in(udp)

@@ -6,7 +6,7 @@ from typing import Any
 
 
 class Turn:
-    """This proxy answers at first, and whenever no pod does."""
+    """Tracks who serves the cluster DNS address: this proxy initially, and whenever no DNS pod is ready."""
 
     def __init__(self) -> None:
         self.is_ours = True
@@ -15,7 +15,7 @@ class Turn:
         self._free.set()
 
     async def give(self, is_ours: bool) -> None:
-        """Change who answers. Returns when the address is free for the pods."""
+        """Set whether this proxy serves the address. If not, returns once the address is free for the pods."""
         if is_ours != self.is_ours:
             self.is_ours = is_ours
             self._changed.set()
@@ -23,7 +23,7 @@ class Turn:
             await self._free.wait()
 
     async def keep(self, serve: Callable[[], Coroutine[Any, Any, None]]) -> None:
-        """Run ``serve`` while it is this proxy's turn, until cancelled."""
+        """Run ``serve`` whenever this proxy serves the address, until cancelled."""
         while True:
             self._changed.clear()
             if not self.is_ours:

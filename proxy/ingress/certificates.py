@@ -1,4 +1,4 @@
-"""The certificates of TLS hosts, chosen by the host name that a client asks for (SNI)."""
+"""The certificates of TLS hosts, selected by the hostname that the client requests (SNI)."""
 
 import logging
 import os
@@ -12,13 +12,13 @@ from proxy.ingress import hostnames
 log = logging.getLogger("proxy.ingress")
 
 PROTOCOLS = ["h2", "http/1.1"]
-"""The protocols that we offer, best first (ALPN)."""
+"""The protocols that the server offers, in order of preference (ALPN)."""
 
 _server_names: WeakKeyDictionary[ssl.SSLObject, str] = WeakKeyDictionary()
 
 
 def server_name_of(connection: ssl.SSLObject | None) -> str:
-    """The name that a client asked for in its TLS handshake; "" if none."""
+    """The server name that a client sent in its TLS handshake; "" if none."""
     return _server_names.get(connection, "") if connection is not None else ""
 
 
@@ -42,7 +42,7 @@ class Certificates:
                 self._by_hostname.setdefault(pattern, context)
 
     def _choose(self, client: ssl.SSLObject, name: str | None, _: ssl.SSLContext) -> int | None:
-        """Choose a certificate for the host name that a client asks for; the most specific match wins. Without a match
+        """Choose a certificate for the hostname that a client requests; the most specific match wins. Without a match
         the client gets the first one, so that its error message shows which names exist."""
         requested = _server_names[client] = hostnames.normalize(name or "")
         chosen = hostnames.most_specific(self._by_hostname, requested) or next(iter(self._by_hostname.values()), None)

@@ -1,4 +1,4 @@
-"""Clients that speak HTTP/1.1. The requests of a connection are answered one after the other."""
+"""The server side of HTTP/1.1 connections. The requests of a connection are handled sequentially."""
 
 import asyncio
 from collections import deque
@@ -31,21 +31,21 @@ from proxy.ingress.state import Listener, ServerState
 from proxy.sockets import keep_alive
 
 HEAD_BYTES_MAX = 64 << 10
-"""The largest head of a request."""
+"""The maximum size of a request head."""
 PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
-"""The first bytes of a client that speaks HTTP/2, by TLS or because it knows that we do, too (RFC 9113, 3.4)."""
-TOO_LARGE = Refusal(431, f"the head of a request may have {HEAD_BYTES_MAX} bytes")
+"""The connection preface of an HTTP/2 client, sent after ALPN or with prior knowledge (RFC 9113, 3.4)."""
+TOO_LARGE = Refusal(431, f"the request headers must not exceed {HEAD_BYTES_MAX} bytes")
 
 
 class ClientConnection(asyncio.Protocol):
-    """One connection."""
+    """An HTTP/1.1 connection from a client."""
 
     transport: Any = None
     address = ""
     server_name = ""
     heard_at = 0.0
     is_full = False
-    """Whether the client takes no more data for now."""
+    """Whether the write buffer to the client is full."""
 
     def __init__(self, state: ServerState, listener: Listener) -> None:
         self.state, self.listener, self.scheme = state, listener, listener.scheme
@@ -54,19 +54,19 @@ class ClientConnection(asyncio.Protocol):
         self._reading: PlainExchange | None = None  # the one whose request is being read; None within a head
         self._tunnel: Any = None
         self._held: bytes | None = None  # data that followed a request to switch protocols
-        self._is_over = False  # nothing more is read
+        self._is_read_closed = False  # nothing more is read
         self._is_held_back = False
         self._head_bytes = 0  # the size of an incomplete head
         self._head_again = b""  # a head without its request to switch protocols
         self._target = b""
         self._headers: list[Header] = []
         self._is_between = True  # the parser has read all of the last request, and nothing of another
-        self._is_new = True  # its first bytes say which version of HTTP it speaks
-        self._greeting = b""
+        self._is_new = True  # the first bytes determine the HTTP version
+        self._preface = b""
 
     @property
     def is_idle(self) -> bool:
-        """Whether no request is running, nor another protocol in use."""
+        """Whether no request is active and the connection has not been upgraded."""
         return not self._exchanges or self._exchanges[0].is_answered
 
     # -- asyncio.Protocol ----------------------------------------------------------------------------------------
@@ -77,7 +77,7 @@ class ClientConnection(asyncio.Protocol):
         keep_alive(transport.get_extra_info("socket"))
         self.address = (transport.get_extra_info("peername") or ("",))[0]
         if not self.listener.admits(self.address):
-            self._is_over = True
+            self._is_read_closed = True
             transport.abort()
         self.server_name = server_name_of(transport.get_extra_info("ssl_object"))
         self.heard_at = self.state.clock()
@@ -85,30 +85,30 @@ class ClientConnection(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         """See asyncio.Protocol."""
-        if self._is_over:
+        if self._is_read_closed:
             return None
         if self._is_new:
-            data, self._greeting = self._greeting + data, b""
+            data, self._preface = self._preface + data, b""
             if data.startswith(PREFACE[: len(data)]):
-                return self._greet(data)
+                return self._start_http2(data)
             self._is_new = False
         self.heard_at = self.state.clock()
         if self._is_between and not self._exchanges and self._held is None:
             known = REQUESTS.find(data)
             if known is not None:
-                return self._take(*known)
+                return self._begin_cached(*known)
         if self._tunnel is not None:
             return self._tunnel.write(data)
         if self._held is not None:
             self._held += data
         else:
             self._read(data)
-        return self._go_on()
+        return self._advance()
 
-    def _greet(self, data: bytes) -> None:
-        """Hand over a client that speaks HTTP/2, once its greeting is complete."""
+    def _start_http2(self, data: bytes) -> None:
+        """Hand the connection over to an HTTP/2 session, once its preface is complete."""
         if len(data) < len(PREFACE):
-            self._greeting = data
+            self._preface = data
             return
         from proxy.ingress.http2.client import ClientSession
 
@@ -126,7 +126,7 @@ class ClientConnection(asyncio.Protocol):
     def connection_lost(self, err: Exception | None) -> None:
         """See asyncio.Protocol."""
         self.state.clients.discard(self)
-        self._parser = self._reading = None  # they refer to us: nothing is left for the garbage collector
+        self._parser = self._reading = None  # break the reference cycles, so that no garbage collection is needed
         if self._exchanges:
             self._exchanges[0].abandon()
 
@@ -142,8 +142,8 @@ class ClientConnection(asyncio.Protocol):
         if self._exchanges:
             self._exchanges[0].hold_back_backend(False)
 
-    def _take(self, request: Request, body: bytes) -> None:
-        """Begin a request that came whole."""
+    def _begin_cached(self, request: Request, body: bytes) -> None:
+        """Begin a request that arrived complete."""
         exchange = PlainExchange(self, request)
         exchange.is_whole = True
         if body:
@@ -155,9 +155,9 @@ class ClientConnection(asyncio.Protocol):
     # -- reading -------------------------------------------------------------------------------------------------
 
     def _read(self, data: bytes) -> None:
-        was_between, whole = self._is_between, data
+        was_between, received = self._is_between, data
         self._head_bytes = self._head_bytes + len(data) if self._reading is None else 0
-        while data and not self._is_over:
+        while data and not self._is_read_closed:
             try:
                 self._parser.feed_data(data)
                 data = b""
@@ -169,20 +169,20 @@ class ClientConnection(asyncio.Protocol):
                     self._parser = HttpRequestParser(self)
                     self._parser.feed_data(self._head_again)
             except HttpParserError as err:
-                self._fail(Refusal(400, f"this is no HTTP: {err}"))
+                self._fail(Refusal(400, f"malformed HTTP request: {err}"))
         reading = self._reading
         if was_between and reading is not None and reading.is_whole and reading.is_sound:
-            REQUESTS.learn(whole, reading.request)
+            REQUESTS.learn(received, reading.request)
         if reading is None and self._head_bytes > HEAD_BYTES_MAX:
             self._fail(TOO_LARGE)
 
-    def _fail(self, why: Refusal) -> None:
-        """Stop reading, and end with an error response. Earlier requests are answered first."""
-        self._is_over = True
+    def _fail(self, error: Refusal) -> None:
+        """Stop reading, and close with an error response. Earlier requests get their responses first."""
+        self._is_read_closed = True
         if self._reading is not None and not self._reading.is_whole:
-            self._reading.break_off(why)
+            self._reading.break_off(error)
         elif not (self._exchanges and self._exchanges[-1].is_last):  # data after the last request is ignored
-            self._exchanges.append(PlainExchange(self, Request(is_last=True), why))
+            self._exchanges.append(PlainExchange(self, Request(is_last=True), error))
             self._exchanges[-1].end()
 
     def on_message_begin(self) -> None:
@@ -194,7 +194,7 @@ class ClientConnection(asyncio.Protocol):
         self._target += target
 
     def on_header(self, name: bytes, value: bytes) -> None:
-        """A header. Trailers, which follow a body, are left out."""
+        """A header. Trailers, which follow a body, are dropped."""
         if self._reading is None:
             self._headers.append((name, value, name.lower()))
 
@@ -206,11 +206,11 @@ class ClientConnection(asyncio.Protocol):
         method, upgrades = parser.get_method(), parser.should_upgrade()
         request = Request(method, self._target, self._headers, is_modern, is_last, upgrades)
         size = len(self._target) + sum(len(name) + len(value) for name, value, _ in self._headers)
-        why = TOO_LARGE if size > HEAD_BYTES_MAX else fault_of(request)
-        if why is None and upgrades and not can_switch(request):
+        error = TOO_LARGE if size > HEAD_BYTES_MAX else fault_of(request)
+        if error is None and upgrades and not can_switch(request):
             self._head_again = without_upgrade(request)
             return
-        self._reading = PlainExchange(self, from_whole_url(request), why)
+        self._reading = PlainExchange(self, from_whole_url(request), error)
         self._exchanges.append(self._reading)
 
     def on_body(self, data: bytes) -> None:
@@ -227,15 +227,15 @@ class ClientConnection(asyncio.Protocol):
     # -- called by exchanges -------------------------------------------------------------------------------------
 
     def answered(self, is_last: bool) -> None:
-        """The running exchange has ended: begin the next, or close the connection."""
+        """Finish the active exchange: begin the next one, or close the connection."""
         self.heard_at = self.state.clock()
         self._exchanges.popleft()
         if is_last:
             # If the client is still sending, closing causes a reset, and the client may lose the response.
-            lingers = self._is_over and self.transport.can_write_eof()
+            lingers = self._is_read_closed and self.transport.can_write_eof()
             return self.transport.write_eof() if lingers else self.transport.close()
         if self._exchanges or self._held is not None:
-            asyncio.get_running_loop().call_soon(self._go_on)
+            asyncio.get_running_loop().call_soon(self._advance)
         return None
 
     def join(self, tunnel: Any) -> None:
@@ -244,42 +244,42 @@ class ClientConnection(asyncio.Protocol):
         held, self._held = self._held, None
         if held:
             tunnel.write(held)
-        self._listen()
+        self._update_reading()
 
     def hold_back(self, is_full: bool) -> None:
-        """Stop reading while the backend takes no more data (``is_full``)."""
+        """Pause reading while the write buffer to the backend is full (``is_full``)."""
         if self._is_held_back is not is_full:
             self._is_held_back = is_full
-            self._listen()
+            self._update_reading()
 
-    def _go_on(self) -> None:
+    def _advance(self) -> None:
         """Begin the next exchange, unless one is running."""
         if self.transport.is_closing():
             return
-        if self._held is not None and not self._exchanges:  # the backend did not switch: it is HTTP after all
+        if self._held is not None and not self._exchanges:  # the backend did not upgrade, so the data is HTTP
             held, self._held = self._held, None
             self._read(held)
         if self._exchanges and not self._exchanges[0].is_begun:
             self._exchanges[0].begin()
-        self._listen()
+        self._update_reading()
 
-    def _listen(self) -> None:
-        """Read from the client only if its data does not have to wait here."""
+    def _update_reading(self) -> None:
+        """Read from the client only if its data does not have to be buffered here."""
         has_enough = self._is_held_back or len(self._exchanges) > 1 or bool(self._held)
         self.transport.pause_reading() if has_enough else self.transport.resume_reading()
 
 
 class PlainExchange(Exchange):
-    """A request of such a client, and its response."""
+    """An HTTP/1.1 request and its response."""
 
     client: ClientConnection
 
     _makes_chunks = False
 
-    def __init__(self, client: ClientConnection, request: Request, why: Refusal | None = None) -> None:
-        super().__init__(client, request, why)
-        self.is_last = request.is_last or why is not None
-        """The client's connection ends with it."""
+    def __init__(self, client: ClientConnection, request: Request, error: Refusal | None = None) -> None:
+        super().__init__(client, request, error)
+        self.is_last = request.is_last or error is not None
+        """Whether the client's connection is closed after this exchange."""
         self._out: list[bytes] = []
 
     @property
@@ -288,36 +288,36 @@ class PlainExchange(Exchange):
         is_known = self.request.lines is not None  # see ``heads``
         return not is_known and value_of(self.request.headers, b"transfer-encoding") is not None
 
-    def break_off(self, why: Refusal) -> None:
-        """The rest of the request cannot be read."""
+    def break_off(self, error: Refusal) -> None:
+        """Abort, because the rest of the request cannot be read."""
         self.is_whole = self.is_last = True
         if not self.is_begun:
-            self._why = self._why or why
+            self._why = self._why or error
         elif self.is_answered:
             self.client.answered(is_last=True)
         else:
-            self._fail(why)
+            self._fail(error)
 
     @property
     def is_sound(self) -> bool:
-        """Whether there is no reason to refuse the request."""
+        """Whether there is no reason to reject the request."""
         return self._why is None
 
     # -- the response --------------------------------------------------------------------------------------------
 
-    def interim(self, answer: Answer) -> None:
+    def interim(self, response: Answer) -> None:
         """See Exchange."""
         if self.request.is_modern:
-            self._out.append(answer.lines + b"\r\n")
+            self._out.append(response.lines + b"\r\n")
 
-    def head(self, answer: Answer) -> None:
+    def head(self, response: Answer) -> None:
         """See Exchange. This determines how the body is delimited."""
         self.has_head = True
-        has_body = answer.status not in WITHOUT_BODY and self.request.method != b"HEAD"
-        self._makes_chunks = has_body and answer.length is None and self.request.is_modern
+        has_body = response.status not in WITHOUT_BODY and self.request.method != b"HEAD"
+        self._makes_chunks = has_body and response.length is None and self.request.is_modern
         # A client that waited for the response before sending the body may omit it: the next bytes would be ambiguous.
         self.is_last |= not self.is_whole
-        self._out += (answer.lines, CHUNKED * self._makes_chunks, CLOSE * self.is_last, b"\r\n")
+        self._out += (response.lines, CHUNKED * self._makes_chunks, CLOSE * self.is_last, b"\r\n")
         self.is_answered = self.request.method == b"HEAD"
 
     def data(self, data: bytes) -> None:
@@ -325,25 +325,25 @@ class PlainExchange(Exchange):
         self._out.append(chunk(data) if self._makes_chunks else data)
 
     def finish(self, fields: Sequence[tuple[bytes, bytes]] = ()) -> None:
-        """See Exchange. Trailers are left out."""
+        """See Exchange. Trailers are dropped."""
         self.is_answered = True
         if self._makes_chunks:
             self._out.append(LAST_CHUNK)
 
-    def whole(self, answer: Answer, body: bytes) -> None:
+    def whole(self, response: Answer, body: bytes) -> None:
         """See Exchange."""
         if not self.is_whole or self.is_last or self._out:
-            return super().whole(answer, body)
+            return super().whole(response, body)
         self.has_head = self.is_answered = True
-        self.client.transport.write(b"%b\r\n%b" % (answer.lines, body))
+        self.client.transport.write(b"%b\r\n%b" % (response.lines, body))
         return self.flush()
 
-    def join(self, answer: Answer, rest: bytes, tunnel: Any) -> Any:
+    def join(self, response: Answer, rest: bytes, tunnel: Any) -> Any:
         """See Exchange."""
         if not self.request.upgrades or self._upstream is None:
-            return super().join(answer, rest, tunnel)
+            return super().join(response, rest, tunnel)
         self._cancel_timeout()
-        self._out += (answer.lines, b"\r\n", rest)
+        self._out += (response.lines, b"\r\n", rest)
         self.client.join(tunnel)
         return self.client.transport
 
@@ -357,9 +357,9 @@ class PlainExchange(Exchange):
             self.client.transport.write(b"".join(self._out))
             self._out.clear()
 
-    def _write_refusal(self, why: Refusal) -> None:
+    def _write_refusal(self, refusal: Refusal) -> None:
         self.is_last |= not self.is_whole
-        self.client.transport.write(refused(why, self.request.method, self.is_last))
+        self.client.transport.write(refused(refusal, self.request.method, self.is_last))
 
     def _break_off(self) -> None:
         if self.request.is_modern:

@@ -1,8 +1,8 @@
 """A request and its response, between a client and a backend. Bodies are streamed.
 
-This is what does not depend on the versions of HTTP that the two speak: finding a backend, and another one if it fails.
-A subclass writes to the client (``client.py``, ``http2/client.py``), an ``Upstream`` to the backend (``upstream.py``,
-``http2/upstream.py``).
+This module has the logic that is independent of the HTTP version on either side: choosing a backend, and retrying on
+another if it fails. A subclass writes to the client (``client.py``, ``http2/client.py``), and an ``Upstream`` writes to
+the backend (``upstream.py``, ``http2/upstream.py``).
 """
 
 import asyncio
@@ -52,7 +52,7 @@ class Upstream(Protocol):
     """Whether it has carried a request before: the backend may be about to close it."""
 
     def ask(self, exchange: Any, body: Sequence[bytes]) -> None:
-        """Send the request of ``exchange``, as far as it is known, and pass it the response."""
+        """Send the request of ``exchange`` with the body received so far, and deliver the response to it."""
 
     def send(self, data: bytes) -> None:
         """Send more of the request's body."""
@@ -61,20 +61,20 @@ class Upstream(Protocol):
         """The request is complete."""
 
     def hold_back(self, is_full: bool) -> None:
-        """Stop reading the response while the client takes no more data (``is_full``)."""
+        """Pause reading the response while the write buffer to the client is full (``is_full``)."""
 
     def release(self, is_reusable: bool) -> None:
-        """The exchange has ended. ``is_reusable``: it went well, as far as the client is concerned."""
+        """Release the connection. ``is_reusable``: the exchange completed normally on the client's side."""
 
 
 class Exchange:
-    """The client's connection starts it and passes on the request's body. The backend's passes on the response."""
+    """The client connection starts an exchange and feeds it the request body; the upstream feeds it the response."""
 
     is_begun = False
     is_whole = False
     """The request has been read completely."""
     has_head = False
-    """The client has got the head of the response, or will."""
+    """The head of the response has been sent or queued to the client."""
     is_answered = False
     _balancer: Balancer | None = None
     _slot: Slot | None = None
@@ -84,19 +84,19 @@ class Exchange:
     _timeout: asyncio.TimerHandle | None = None
     _filters: Sequence[Filter] = ()
     _name = ""
-    _is_kept = False
+    _is_replayable = False
     """``_unsent`` has the whole body, so the request can be sent again."""
 
-    def __init__(self, client: Client, request: Request, why: Refusal | None = None) -> None:
-        """``why``: the reason to refuse the request, if there is one."""
-        self.client, self.request, self._why = client, request, why
+    def __init__(self, client: Client, request: Request, error: Refusal | None = None) -> None:
+        """``error`` is the response that rejects the request, if it is invalid."""
+        self.client, self.request, self._why = client, request, error
         self.outgoing = request
         """The request for the backend. ``request`` stays as the client sent it."""
-        self._unsent: list[bytes] = []  # the body that a backend has yet to get; kept while it may be sent again
+        self._unsent: list[bytes] = []  # the body not yet sent to a backend; retained while a retry is possible
 
     @property
     def has_chunks(self) -> bool:
-        """Whether the request has a body whose length nobody has said."""
+        """Whether the request has a body of unknown length."""
         raise NotImplementedError
 
     # -- the request ---------------------------------------------------------------------------------------------
@@ -123,8 +123,8 @@ class Exchange:
             return self._refuse(Refusal(500, "the route is invalid or has no valid backend; see its status"))
         self._balancer = client.state.balancers[self._name]
         if route.timeout_s:
-            late = Refusal(504, f"{self._name} did not respond within {route.timeout_s:g} s")
-            self._timeout = asyncio.get_running_loop().call_later(route.timeout_s, self._fail, late)
+            timeout_response = Refusal(504, f"{self._name} did not respond within {route.timeout_s:g} s")
+            self._timeout = asyncio.get_running_loop().call_later(route.timeout_s, self._fail, timeout_response)
         return self._authorize(router, route, *location) if router.has_restrictions else self._choose()
 
     def _filter_request(self) -> Refusal | None:
@@ -189,14 +189,14 @@ class Exchange:
     def _choose(self) -> None:
         slot = self._balancer.pick(self.client.address, self._tried) if self._balancer else None
         if slot is None:
-            what = f"no backend of {self._name} answers" if self._tried else f"{self._name} has no ready endpoints"
-            return self._refuse(Refusal(502 if self._tried else 503, what))
+            message = f"no backend of {self._name} responds" if self._tried else f"{self._name} has no ready endpoints"
+            return self._refuse(Refusal(502 if self._tried else 503, message))
         self._slot = slot
         state = self.client.state
         # The backend may be about to close an idle connection. So use one only for requests that can be sent again.
-        may_repeat = self.is_whole and self.request.method in REPEATABLE
+        can_retry = self.is_whole and self.request.method in REPEATABLE
         address = (slot.backend.address, slot.backend.port, state.protocols.get(self._name, ""))
-        idle = state.pool.take(address, may_repeat)
+        idle = state.pool.take(address, can_retry)
         if idle is not None:
             return self._send_by(idle)
         self.hold_back_client(not self.is_whole)
@@ -206,8 +206,8 @@ class Exchange:
     async def _connect(self, address: Address, slot: Slot) -> None:
         try:
             upstream = await self.client.state.pool.connect(address)
-        except OSError as err:  # TimeoutError is one
-            self._give_back(err)
+        except OSError as err:  # includes TimeoutError
+            self._release_slot(err)
             self._tried = (*self._tried, slot)
             self._choose()
         else:
@@ -223,33 +223,33 @@ class Exchange:
             upstream.hold_back(True)
         if not self.is_whole:
             self.hold_back_client(False)
-        self._is_kept = self.is_whole and upstream.is_used
-        if not self._is_kept:
+        self._is_replayable = self.is_whole and upstream.is_used
+        if not self._is_replayable:
             self._unsent.clear()
 
     # -- the response --------------------------------------------------------------------------------------------
 
-    def filter(self, answer: Answer) -> Answer:
+    def filter(self, response: Answer) -> Answer:
         """Apply the route's filters to the head of the backend's final response."""
         if not self._filters:
-            return answer
-        upgrades = answer.status == SWITCHING
-        hop_by_hop = [header for header in answer.headers if header[2] == b"transfer-encoding"]
+            return response
+        upgrades = response.status == SWITCHING
+        hop_by_hop = [header for header in response.headers if header[2] == b"transfer-encoding"]
         if upgrades:
             hop_by_hop.append((b"connection", b"upgrade", b"connection"))
-        headers = self._filter_headers(end_to_end(answer.headers, HOP_BY_HOP, upgrades))
-        return Answer(answer.status, answer.reason, [*headers, *hop_by_hop])
+        headers = self._filter_headers(end_to_end(response.headers, HOP_BY_HOP, upgrades))
+        return Answer(response.status, response.reason, [*headers, *hop_by_hop])
 
     def _filter_headers(self, headers: Sequence[Header]) -> Sequence[Header]:
         for filter_ in self._filters:
             headers = filter_.response(headers, self.request)
         return headers
 
-    def interim(self, answer: Answer) -> None:
+    def interim(self, response: Answer) -> None:
         """A response with a status below 200, before the final one."""
         raise NotImplementedError
 
-    def head(self, answer: Answer) -> None:
+    def head(self, response: Answer) -> None:
         """The final response begins."""
         raise NotImplementedError
 
@@ -261,9 +261,9 @@ class Exchange:
         """The response is complete. ``fields``: its trailers."""
         raise NotImplementedError
 
-    def whole(self, answer: Answer, body: bytes) -> None:
-        """A final response that came whole, with its length, to a request that is not HEAD."""
-        self.head(answer)
+    def whole(self, response: Answer, body: bytes) -> None:
+        """A final response that arrived complete, with a known length, to a request that is not HEAD."""
+        self.head(response)
         if body:
             self.data(body)
         self.finish()
@@ -275,35 +275,35 @@ class Exchange:
         if self.is_answered and self._upstream is not None:
             upstream, self._upstream = self._upstream, None
             upstream.release(self.is_whole)
-            self._over()
+            self._complete()
 
-    def join(self, answer: Answer, rest: bytes, tunnel: Any) -> Any:
-        """The backend switches protocols. Forward bytes unchanged from now on: to ``tunnel``, and to the transport that
-        this returns. It returns None if the client did not ask for it."""
-        return self.broken("it switches protocols unasked")
+    def join(self, response: Answer, rest: bytes, tunnel: Any) -> Any:
+        """Handle an upgrade by the backend. From now on, bytes are forwarded unchanged to ``tunnel`` and to the
+        returned transport. Returns None if the client did not request an upgrade."""
+        return self.broken("it switched protocols without a request to upgrade")
 
     def ended(self, is_complete: bool = False, is_unseen: bool = False) -> None:
-        """The connection to the backend has ended. ``is_complete``: so has the response. ``is_unseen``: the backend has
-        not looked at the request."""
+        """Handle the close of the backend connection. ``is_complete``: this also completes the response. ``is_unseen``:
+        the backend has not processed the request."""
         self._upstream = None
-        may_repeat = self._is_kept and (is_unseen or self.request.method in REPEATABLE)
+        can_retry = self._is_replayable and (is_unseen or self.request.method in REPEATABLE)
         if is_complete:
             self.finish()
             self.flush()
-            self._over()
-        elif may_repeat and not self.has_head:
-            self._give_back()
+            self._complete()
+        elif can_retry and not self.has_head:
+            self._release_slot()
             self._choose()
         else:
-            self._fail(Refusal(502, f"the backend of {self._name} closed the connection without an answer"))
+            self._fail(Refusal(502, f"the backend of {self._name} closed the connection without a response"))
 
-    def broken(self, why: str) -> None:
+    def broken(self, reason: str) -> None:
         """The backend's response is invalid."""
         if not self.is_answered:
-            self._fail(Refusal(502, f"the backend of {self._name} is not understood: {why}"))
+            self._fail(Refusal(502, f"the backend of {self._name} sent an invalid response: {reason}"))
 
     def abandon(self) -> None:
-        """Stop: nobody waits for the response any more."""
+        """Cancel the exchange, because the response is no longer needed."""
         self.is_answered = True
         self._cancel_timeout()
         if self._connecting is not None:
@@ -311,33 +311,33 @@ class Exchange:
         upstream, self._upstream = self._upstream, None
         if upstream is not None:
             upstream.release(is_reusable=False)
-        self._give_back()
+        self._release_slot()
 
     def hold_back_backend(self, is_full: bool) -> None:
-        """Stop reading from the backend while the client takes no more data (``is_full``)."""
+        """Pause reading from the backend while the write buffer to the client is full (``is_full``)."""
         if self._upstream is not None:
             self._upstream.hold_back(is_full)
 
-    # -- the end -------------------------------------------------------------------------------------------------
+    # -- completion ----------------------------------------------------------------------------------------------
 
-    def _fail(self, why: Refusal) -> None:
+    def _fail(self, error: Refusal) -> None:
         """Abort. A client that has part of the response must see that it is incomplete."""
         self.abandon()
         if self.has_head:
             self._break_off()
         else:
-            self._refuse(why)
+            self._refuse(error)
 
-    def _refuse(self, why: Refusal) -> None:
+    def _refuse(self, refusal: Refusal) -> None:
         self.is_answered = True
         self._unsent.clear()
-        self._write_refusal(why._replace(headers=self._filter_headers(why.headers)))
-        self._over()
+        self._write_refusal(refusal._replace(headers=self._filter_headers(refusal.headers)))
+        self._complete()
 
-    def _over(self) -> None:
+    def _complete(self) -> None:
         """Finish after the response. If the client is still sending its request, first read and discard the rest."""
         self._cancel_timeout()
-        self._give_back()
+        self._release_slot()
         self.hold_back_client(False)
         if self.is_whole:
             self._done()
@@ -346,7 +346,7 @@ class Exchange:
         if self._timeout is not None:
             self._timeout.cancel()
 
-    def _give_back(self, failure: OSError | None = None) -> None:
+    def _release_slot(self, failure: OSError | None = None) -> None:
         slot, self._slot = self._slot, None
         if slot is None or self._balancer is None:
             return
@@ -358,23 +358,23 @@ class Exchange:
     # -- to the client -------------------------------------------------------------------------------------------
 
     def _is_full(self) -> bool:
-        """Whether the client takes no more data for now."""
+        """Whether the write buffer to the client is full."""
         raise NotImplementedError
 
     def hold_back_client(self, is_full: bool) -> None:
-        """Stop reading the request while the backend takes no more data (``is_full``)."""
+        """Pause reading the request while the write buffer to the backend is full (``is_full``)."""
         raise NotImplementedError
 
     def _write(self) -> None:
-        """Send what has been collected."""
+        """Send the buffered output."""
         raise NotImplementedError
 
-    def _write_refusal(self, why: Refusal) -> None:
+    def _write_refusal(self, refusal: Refusal) -> None:
         """Send a complete response of the proxy itself."""
         raise NotImplementedError
 
     def _break_off(self) -> None:
-        """End a response that is incomplete so that the client sees it."""
+        """Abort an incomplete response in a way that the client can detect."""
         raise NotImplementedError
 
     def _done(self) -> None:

@@ -163,10 +163,13 @@ class Cors(Filter):
 
     def response(self, headers: Sequence[Header], request: Request) -> Sequence[Header]:
         """See Filter."""
-        kept = [*(entry for entry in headers if not entry[2].startswith(b"access-control-")), header("vary", "Origin")]
+        retained = [
+            *(entry for entry in headers if not entry[2].startswith(b"access-control-")),
+            header("vary", "Origin"),
+        ]
         origin = (value_of(request.headers, b"origin") or b"").decode(errors="replace")
         if not origin or not self._allows(origin):
-            return kept
+            return retained
         values = {"allow-origin": origin, "expose-headers": ", ".join(self._spec.get("exposeHeaders", ()))}
         if self._spec.get("allowCredentials"):
             values["allow-credentials"] = "true"
@@ -174,7 +177,7 @@ class Cors(Filter):
             values["allow-methods"] = self._allowed("allowMethods", request, b"access-control-request-method")
             values["allow-headers"] = self._allowed("allowHeaders", request, b"access-control-request-headers")
             values["max-age"] = str(self._spec.get("maxAge", 5))
-        return [*kept, *(header(f"access-control-{name}", value) for name, value in values.items() if value)]
+        return [*retained, *(header(f"access-control-{name}", value) for name, value in values.items() if value)]
 
     def _allowed(self, field: str, request: Request, requested: bytes) -> str:
         """A wildcard is replaced by what the client requests, because browsers ignore it when they send credentials."""

@@ -25,7 +25,7 @@ Rank = tuple[int, ...]
 
 
 def add_gateways(planner: Planner, cluster: Cluster) -> None:
-    """Add the accepted Gateways of our classes to a plan."""
+    """Add the accepted Gateways of knarr's classes to a plan."""
     gateways = resolve_gateways(cluster)
     routes = attach_routes(cluster, gateways) if gateways else []
     for gateway in gateways:

@@ -1,7 +1,7 @@
-"""Heads of HTTP/1.1 messages that repeat, so that each is parsed once.
+"""Caches of parsed HTTP/1.1 message heads, so that a repeated head is parsed only once.
 
-A client sends the same headers with most of its requests, and a backend with most of its responses of one second. A
-head is looked up byte for byte, and only heads that the parser has taken before are found.
+A client sends the same headers with most of its requests, and a backend with most of its responses within one second. A
+head is looked up byte for byte, so only heads that the parser has accepted before are found.
 """
 
 import re
@@ -40,18 +40,18 @@ class Known(dict[bytes, T], Generic[T]):
 
 
 class Answers(Known[Answer]):
-    """Whole heads of responses whose bodies have a length."""
+    """The complete heads of responses whose bodies have a known length."""
 
-    def learn(self, head: bytes, answer: Answer | None, length: int) -> None:
+    def learn(self, head: bytes, response: Answer | None, length: int) -> None:
         """Remember the head of a complete response whose body had ``length`` bytes."""
-        if answer is None or answer.length != length or answer.status < 200 or answer.status in WITHOUT_BODY:
+        if response is None or response.length != length or response.status < 200 or response.status in WITHOUT_BODY:
             return
         if self.is_again(head):
-            self.keep(head, answer)
+            self.keep(head, response)
 
 
 class Requests(Known[tuple[Request, int]]):
-    """The headers of requests that came whole, without their first lines, and the lengths of their bodies."""
+    """The headers of requests that arrived complete, without their request lines, and the lengths of their bodies."""
 
     def find(self, data: bytes) -> tuple[Request, bytes] | None:
         """Return the request and the body if ``data`` is one whole request with known headers."""

@@ -24,7 +24,7 @@ REWRITE = "knarr.dev/rewrite-target"
 """Annotation of an ingress: the path that the backends get in place of the rule's path."""
 
 EXPRESSION = re.compile(r"[()\[\]*+?{}|^$\\]")
-"""These characters make a path a regular expression, if the ingress may have some."""
+"""These characters make a path a regular expression, if the ingress enables regular expressions."""
 
 PROTOCOLS = {"HTTPS": "https", "GRPC": "h2c", "GRPCS": "h2"}
 """The protocol of backends, by ``backend-protocol``; the default is HTTP/1.1. See ``upstream.Address``."""
@@ -35,7 +35,7 @@ REDIRECT_TO_TLS = {"type": "RequestRedirect", "requestRedirect": {"scheme": "htt
 def add_ingresses(
     planner: Planner, ingresses: Iterable[Ingress], classes: Mapping[str, IngressClass], secrets: Mapping[str, Secret]
 ) -> None:
-    """Add the Ingresses of our classes to a plan."""
+    """Add the Ingresses of knarr's classes to a plan."""
     served = [ingress for ingress in ingresses if is_served(ingress, classes)]
     served.sort(key=lambda ingress: (ingress.metadata.creationTimestamp.seconds, meta.key(ingress)))
     service = planner.directory.service(INGRESS_SERVICE)

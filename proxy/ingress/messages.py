@@ -16,7 +16,7 @@ FORWARDED = frozenset(b"forwarded x-forwarded-for x-forwarded-host x-forwarded-p
 """Headers that the proxy sets itself, because those of a client cannot be trusted."""
 OURS = HOP_BY_HOP | FORWARDED
 USUAL = frozenset((b"close", b"keep-alive"))
-"""Values of "connection" that name no header but those which are left out anyway."""
+"""Values of "connection" that only name headers which are dropped anyway."""
 END_TO_END = frozenset((b"host", b"content-length"))
 """Headers that a "connection" header cannot remove. Without the length a backend would take a body for a request."""
 
@@ -45,9 +45,9 @@ class Request(NamedTuple):
     is_last: bool = False
     """The client sends no other request on this connection."""
     upgrades: bool = False
-    """The client asks to switch to another protocol."""
+    """The client requests an upgrade to another protocol."""
     lines: bytes | None = None
-    """The headers for a backend as HTTP/1.1 has them, if they are known already."""
+    """The headers for a backend in HTTP/1.1 format, if they are already known."""
     is_prepared: bool = False
     """``headers`` are those for the backend, including the ones that name the client. See ``prepare``."""
 
@@ -62,19 +62,19 @@ class Answer:
         self._lines: bytes | None = None
         declared = None if value_of(headers, b"transfer-encoding") else value_of(headers, b"content-length")
         self.length = int(declared) if declared is not None and declared.isdigit() else None
-        """The bytes of the body; None if the head does not say it."""
+        """The length of the body in bytes; None if the head does not declare it."""
 
     @property
     def lines(self) -> bytes:
-        """The start line and the headers for a client, as HTTP/1.1 has them."""
+        """The status line and the headers for a client, in HTTP/1.1 format."""
         if self._lines is None:
-            kept = _lines(self.headers, HOP_BY_HOP, self.status == SWITCHING)
-            self._lines = b"HTTP/1.1 %d %b\r\n%b" % (self.status, self.reason, kept)
+            header_lines = _lines(self.headers, HOP_BY_HOP, self.status == SWITCHING)
+            self._lines = b"HTTP/1.1 %d %b\r\n%b" % (self.status, self.reason, header_lines)
         return self._lines
 
 
 class Refusal(NamedTuple):
-    """A response of the proxy itself: a status, a sentence for the body, and further headers."""
+    """A response that the proxy generates itself: a status, a message for the body, and additional headers."""
 
     status: int
     text: str
@@ -97,33 +97,33 @@ def header(name: str, value: str) -> Header:
     return name.encode(), value.encode(), name.lower().encode()
 
 
-def value_of(headers: Iterable[Header], wanted: bytes) -> bytes | None:
-    """The value of the first header of that name; ``wanted`` is in lower case."""
+def value_of(headers: Iterable[Header], lower_name: bytes) -> bytes | None:
+    """The value of the first header with this name; ``lower_name`` is in lower case."""
     for _, value, name in headers:
-        if name == wanted:
+        if name == lower_name:
             return value
     return None
 
 
 def fault_of(request: Request) -> Refusal | None:
-    """Return the reason not to forward a request, or None. Most of all, no backend may read it differently than we."""
+    """Return the reason to reject a request, or None. A backend must never parse it differently from the proxy."""
     hosts, codings = (
         [value for _, value, name in request.headers if name == n] for n in (b"host", b"transfer-encoding")
     )
     if request.method == b"CONNECT":
-        return Refusal(501, "this is no proxy that connects to others")
+        return Refusal(501, "the CONNECT method is not supported")
     if len(hosts) > 1 or (request.is_modern and not hosts):  # RFC 9112, 3.2
-        return Refusal(400, "a request has to say its host, once")
+        return Refusal(400, "a request must have exactly one Host header")
     if codings and not request.is_modern:  # RFC 9112, 6.1
         return Refusal(400, "HTTP/1.0 has no transfer-encoding")
-    if codings and [each.lower() for each in codings] != [b"chunked"]:
-        return Refusal(501, "the only transfer-encoding that is understood is chunked")
+    if codings and [coding.lower() for coding in codings] != [b"chunked"]:
+        return Refusal(501, "the only supported transfer-encoding is chunked")
     return None
 
 
 def can_switch(request: Request) -> bool:
     """Whether the connection may switch to another protocol. Not if the request has a body, and not to HTTP/2, whose
-    requests would all bypass our routes."""
+    requests would all bypass the routes."""
     length, protocol = (value_of(request.headers, name) or b"" for name in (b"content-length", b"upgrade"))
     has_body = length.strip(b"0") != b"" or value_of(request.headers, b"transfer-encoding") is not None
     return not has_body and b"h2c" not in protocol.lower()
@@ -136,8 +136,8 @@ def without_upgrade(request: Request) -> bytes:
 
 
 def from_whole_url(request: Request) -> Request:
-    """Convert a request for a whole URL, as clients send it to a proxy, to the form for a server. Its host is then that
-    of the URL (RFC 9112, 3.2.2)."""
+    """Convert a request target from absolute form, as clients send it to a proxy, to origin form. The host is taken
+    from the URL (RFC 9112, 3.2.2)."""
     url = WHOLE_URL.fullmatch(request.target)
     if url is None:
         return request
@@ -174,7 +174,7 @@ def request_head(request: Request, client: str, scheme: bytes, more: bytes = b""
 
 
 def request_lines(request: Request) -> bytes:
-    """The headers of a request for the backend, but for those that depend on the client's connection."""
+    """The headers of a request for the backend, except those that depend on the client's connection."""
     return _lines(request.headers, OURS, request.upgrades)
 
 
@@ -186,9 +186,9 @@ def forwarded(request: Request, client: str, scheme: bytes) -> list[tuple[bytes,
     return pairs + _forwarded_headers(request, client, scheme)
 
 
-def answered(answer: Answer) -> list[tuple[bytes, bytes]]:
+def answered(response: Answer) -> list[tuple[bytes, bytes]]:
     """The headers of a response for a client that speaks HTTP/2: names in lower case, and values."""
-    return [(name, value) for _, value, name in end_to_end(answer.headers, HOP_BY_HOP)]
+    return [(name, value) for _, value, name in end_to_end(response.headers, HOP_BY_HOP)]
 
 
 def response_head(status: int, reason: bytes, headers: Sequence[Header], more: bytes = b"") -> bytes:
@@ -196,23 +196,23 @@ def response_head(status: int, reason: bytes, headers: Sequence[Header], more: b
     return b"HTTP/1.1 %d %b\r\n%b%b\r\n" % (status, reason, _lines(headers, HOP_BY_HOP, status == SWITCHING), more)
 
 
-def _lines(headers: Sequence[Header], but: frozenset[bytes], upgrades: bool) -> bytes:
+def _lines(headers: Sequence[Header], excluded: frozenset[bytes], upgrades: bool) -> bytes:
     """Return the headers that are meant for the other end, with "upgrade" if the connection switches protocols."""
-    return _serialize(end_to_end(headers, but, upgrades)) + UPGRADE * upgrades
+    return _serialize(end_to_end(headers, excluded, upgrades)) + UPGRADE * upgrades
 
 
 def _serialize(headers: Iterable[Header]) -> bytes:
     return b"".join([b"%b: %b\r\n" % (spelling, value) for spelling, value, _ in headers])
 
 
-def end_to_end(headers: Sequence[Header], but: frozenset[bytes], upgrades: bool = False) -> list[Header]:
-    """Return the headers that are meant for the other end. ``but``: those that never are."""
+def end_to_end(headers: Sequence[Header], excluded: frozenset[bytes], upgrades: bool = False) -> list[Header]:
+    """Return the end-to-end headers. ``excluded`` are the headers that are always dropped."""
     values = [value for _, value, name in headers if name == b"connection"]
     if values and (upgrades or len(values) > 1 or values[0].lower() not in USUAL):
-        but |= {token.strip().lower() for value in values for token in value.split(b",")} - END_TO_END
+        excluded |= {token.strip().lower() for value in values for token in value.split(b",")} - END_TO_END
         if upgrades:
-            but -= {b"upgrade"}
-    return [each for each in headers if each[2] not in but]
+            excluded -= {b"upgrade"}
+    return [entry for entry in headers if entry[2] not in excluded]
 
 
 def chunk(data: bytes) -> bytes:
@@ -220,7 +220,9 @@ def chunk(data: bytes) -> bytes:
     return b"%x\r\n%b\r\n" % (len(data), data)
 
 
-def refused(why: Refusal, method: bytes, is_last: bool) -> bytes:
+def refused(response: Refusal, method: bytes, is_last: bool) -> bytes:
     """Build a complete error response. ``is_last``: the connection ends with it."""
-    head = response_head(why.status, HTTPStatus(why.status).phrase.encode(), why.all_headers, CLOSE * is_last)
-    return head if method == b"HEAD" else head + why.body
+    head = response_head(
+        response.status, HTTPStatus(response.status).phrase.encode(), response.all_headers, CLOSE * is_last
+    )
+    return head if method == b"HEAD" else head + response.body

@@ -1,8 +1,8 @@
-"""Regular expressions of routes, which cannot stop the server.
+"""Regular expressions of routes, with a time limit so that they cannot stall the server.
 
-Users write them, and some take years for a path of thirty letters. Python's matcher looks for
-signals while it works, so a timer ends a match that takes too long. To set the timer takes longer than a usual match,
-some 100 µs, so it is left out where no path can take long.
+Users write these expressions, and some take years on a path of thirty characters. Python's matcher checks for signals
+while it runs, so a timer interrupts a match that takes too long. Setting the timer costs about 100 µs, more than a
+typical match, so it is skipped where no path can be slow.
 """
 
 import logging
@@ -17,9 +17,9 @@ from typing import Any
 log = logging.getLogger("proxy.ingress")
 
 MATCH_S = 0.02
-"""How much processor time one match may take, seconds. Sensible ones take microseconds."""
+"""The CPU time limit of one match, in seconds. Reasonable expressions take microseconds."""
 SHORT = 256
-"""A path of this length takes a few milliseconds at most with two repetitions, unless one is within the other."""
+"""A path of this length takes a few milliseconds at most with two repetitions, unless they are nested."""
 REPETITION, REPEATED_GROUP = re.compile(r"[*+{]"), re.compile(r"\)[*+{]")
 
 

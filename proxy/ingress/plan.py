@@ -32,7 +32,7 @@ Plan = dict[str, Any]
 
 
 class Directory(Protocol):
-    """Looks up services by key, and knows this machine."""
+    """Looks up services by key, and provides information about this host."""
 
     @property
     def silent(self) -> Collection[str]:
@@ -40,7 +40,7 @@ class Directory(Protocol):
 
     @property
     def host_addresses(self) -> Sequence[str]:
-        """The addresses of this machine at which Ingresses are served, too."""
+        """The addresses of this host at which Ingresses are also served."""
 
     def resolve(self, name: str) -> list[str]:
         """The addresses of one of the cluster's names. Another name is returned as it is."""

@@ -5,13 +5,13 @@ describes the format; with ``"shared": true``, other processes of this program m
 
 The server sends lines, too:
 
-- ``first ADDRESS`` when a backend has got its first connection;
+- ``first ADDRESS`` when a backend has received its first connection;
 - ``load 0.7`` for the share of a CPU that it used recently, unless it was idle before;
 - ``unavailable ROUTER ADDRESS:PORT CAUSE`` while it cannot listen on an address;
 - ``available ROUTER ADDRESS:PORT`` when it has opened such an address.
 
-End of file means that the control process is gone, or that there is nothing to serve. The server then finishes running
-requests and exits.
+End of file means that the control process has exited, or that there is nothing to serve. The server then finishes
+active requests and exits.
 """
 
 import argparse
@@ -43,7 +43,7 @@ REPORT_S = 30.0
 """How often an address that stays taken is reported, seconds. ``ctl why`` considers only recent reports."""
 
 IDLE = 0.05
-"""A smaller share of a processor is none."""
+"""Below this share of a CPU, the process counts as idle."""
 LINE_BYTES_MAX = 64 << 20
 
 Address = tuple[str, int, Listener]
@@ -63,7 +63,7 @@ class Listeners:
         """When each address that could not be opened was last reported."""
 
     def follow(self, plan: Mapping[str, Any]) -> None:
-        """Take the addresses and the certificates of a plan. ``reconcile`` then opens and closes sockets."""
+        """Apply the addresses and the certificates of a plan. ``reconcile`` then opens and closes sockets."""
         routers = plan["routers"]
         secure = [name for name, router in routers.items() if router.get("tls")]
         self._certificates = {name: self._certificates.get(name) or Certificates() for name in secure}
@@ -114,7 +114,7 @@ class Listeners:
 
 
 class Load:
-    """Tells the share of a processor that this process uses."""
+    """Reports the share of a CPU that this process uses."""
 
     def __init__(self, writer: asyncio.StreamWriter) -> None:
         self._writer = writer
@@ -132,7 +132,7 @@ class Load:
 
 
 async def serve(channel: socket.socket) -> None:
-    """Apply the plans that arrive on ``channel``, until its end."""
+    """Apply the plans that arrive on ``channel``, until end of file."""
     reader, writer = await asyncio.open_connection(sock=channel, limit=LINE_BYTES_MAX)
     state = ServerState()
     state.on_first = lambda address: writer.write(f"first {address}\n".encode())
@@ -150,7 +150,7 @@ async def serve(channel: socket.socket) -> None:
             listeners.follow(plan)
         except TimeoutError:
             pass  # retry the addresses that were in use
-        except ConnectionResetError:  # the control process was killed before it read all that we said
+        except ConnectionResetError:  # the control process was killed before it read all reports
             break
         is_complete = await listeners.reconcile()
     listeners.close()
@@ -162,7 +162,7 @@ async def serve(channel: socket.socket) -> None:
 def main() -> None:
     """Serve the plans that arrive on the socket whose descriptor is the argument."""
     parser = argparse.ArgumentParser(prog="python -m proxy.ingress.server", description=__doc__)
-    parser.add_argument("fd", type=int, help="descriptor of the socket pair's end that speaks with the control process")
+    parser.add_argument("fd", type=int, help="file descriptor of the socket that is connected to the control process")
     options = parser.parse_args()
     logging.basicConfig(stream=sys.stderr, level=logging.INFO, format="%(asctime)s %(levelname)s %(name)s %(message)s")
     for number in (signal.SIGTERM, signal.SIGINT):  # a terminal signals the whole group: the parent decides

@@ -14,7 +14,7 @@ from proxy.ingress.routes import Router
 from proxy.ingress.upstream import Pool
 
 IDLE_S = 75.0
-"""How long a client's connection may be silent between requests, or within the head of one, seconds."""
+"""How long a client's connection may be idle between requests, or within a request head, in seconds."""
 SWEEP_S = 15.0
 
 
@@ -26,10 +26,10 @@ class Client(Protocol):
 
     @property
     def is_idle(self) -> bool:
-        """Whether no request is running, nor another protocol in use."""
+        """Whether no request is active and the connection has not been upgraded."""
 
     def leave(self) -> None:
-        """Take no more requests, and close when the running ones have ended."""
+        """Accept no more requests, and close when the active ones have completed."""
 
 
 class Listener(NamedTuple):
@@ -58,13 +58,13 @@ class ServerState:
         self.balancers: dict[str, Balancer] = {}
         self.protocols: dict[str, str] = {}
         """The protocol of each target's backends, see ``upstream.Address``."""
-        self._access: dict[str, Access] = {}  # by its rules; it is kept over plans, with the passwords it has verified
+        self._access: dict[str, Access] = {}  # by rules; retained across plans, with its verified passwords
         self._tables: dict[str, Any] = {}
         self.pool = Pool()
         self.clients: set[Client] = set()
         self.clock = time.monotonic
         self.on_first: Callable[[str], None] = lambda address: None
-        """Called with the address of a backend that has got its first connection."""
+        """Called with the address of a backend that has received its first connection."""
         self._rng = random.Random()
 
     def follow(self, plan: Mapping[str, Any]) -> None:
@@ -94,25 +94,27 @@ class ServerState:
         self.routers = {name: Router(hosts, access_of) for name, hosts in self._tables.items()}
 
     async def sweep(self, then: Callable[[], None] = lambda: None) -> None:
-        """Close connections that are silent and call ``then``, again and again, until cancelled."""
+        """Periodically close idle connections and call ``then``, until cancelled."""
         while True:
             await asyncio.sleep(SWEEP_S)
             self.close_idle(IDLE_S)
             then()
 
     def close_idle(self, silent_s: float = 0.0) -> None:
-        """Close the connections that have no running request and have been silent for ``silent_s`` seconds."""
+        """Close the connections that have no active request and have been idle for ``silent_s`` seconds."""
         now = self.clock()
-        for client in [each for each in self.clients if each.is_idle and now - each.heard_at >= silent_s]:
+        for client in [
+            candidate for candidate in self.clients if candidate.is_idle and now - candidate.heard_at >= silent_s
+        ]:
             client.leave()
 
     async def drain(self, grace_s: float) -> None:
         """Let running requests finish, for at most ``grace_s`` seconds, then close all connections."""
-        ends = self.clock() + grace_s
+        deadline = self.clock() + grace_s
         while self.clients:
             for client in list(self.clients):
                 client.leave()
-            if self.clock() >= ends:
+            if self.clock() >= deadline:
                 break
             await asyncio.sleep(0.05)
         for client in list(self.clients):

@@ -1,4 +1,4 @@
-"""HTTP/1.1 connections to backends, which are kept for the next request."""
+"""HTTP/1.1 connections to backends, and the pool that reuses them."""
 
 import asyncio
 import socket
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from proxy.ingress.http2.upstream import Call, Shared
 
 CONNECT_TIMEOUT_S = 5.0
-"""How long a backend may take to answer a connection before the next one is tried, seconds."""
+"""How long a backend may take to accept a connection before the next one is tried, in seconds."""
 
 IDLE_MAX = 64
 """Idle connections kept per backend."""
@@ -40,7 +40,7 @@ HTTP2 = frozenset(("h2c", "h2"))
 TLS = frozenset(("https", "h2"))
 
 Address = tuple[str, int, str]
-"""Host, port and protocol of a backend: "" for HTTP/1.1, "h2c" for HTTP/2; "https" and "h2" are the same by TLS."""
+"""Host, port and protocol of a backend: "" for HTTP/1.1, "h2c" for HTTP/2; "https" and "h2" are these over TLS."""
 
 
 class Upstream(asyncio.Protocol):
@@ -54,14 +54,14 @@ class Upstream(asyncio.Protocol):
     """It has carried a request before: the backend may be about to close it."""
 
     _parser: Any = None
-    """Made when a response is not one of those that are known."""
+    """Created only when the head of a response is not cached."""
     _keeps_alive = False
-    """The backend takes another request after this one."""
+    """Whether the backend accepts another request after this one."""
     _has_head = False
     _ends_with_connection = False
     _sends_chunks = False
     _reason = b""
-    _answer: Answer | None = None
+    _response: Answer | None = None
 
     def __init__(self, pool: "Pool", address: Address) -> None:
         self.address = address
@@ -120,14 +120,14 @@ class Upstream(asyncio.Protocol):
             return self.transport.abort()  # there was no request
         if self._parser is None:
             end = data.find(b"\r\n\r\n") + 4
-            answer = ANSWERS.get(data[:end])
-            if answer is not None and answer.length == len(data) - end and exchange.request.method != b"HEAD":
+            response = ANSWERS.get(data[:end])
+            if response is not None and response.length == len(data) - end and exchange.request.method != b"HEAD":
                 self._keeps_alive = True
-                return exchange.whole(exchange.filter(answer), data[end:])
+                return exchange.whole(exchange.filter(response), data[end:])
             self._parser = HttpResponseParser(self)
             self._read(data, exchange)
             if self._keeps_alive and exchange.is_answered:
-                ANSWERS.learn(data[:end], self._answer, len(data) - end)
+                ANSWERS.learn(data[:end], self._response, len(data) - end)
         else:
             self._read(data, exchange)
         return exchange.flush()
@@ -136,11 +136,11 @@ class Upstream(asyncio.Protocol):
         try:
             self._parser.feed_data(data)
         except HttpParserUpgrade as upgrade:
-            answer = Answer(SWITCHING, self._reason, self._headers)
-            self.tunnel = exchange.join(exchange.filter(answer), data[upgrade.args[0] :], self.transport)
+            response = Answer(SWITCHING, self._reason, self._headers)
+            self.tunnel = exchange.join(exchange.filter(response), data[upgrade.args[0] :], self.transport)
         except HttpParserError as err:
             self._keeps_alive = False
-            exchange.broken(f"it sent what is no HTTP: {err}")
+            exchange.broken(f"malformed HTTP: {err}")
 
     def connection_lost(self, err: Exception | None) -> None:
         """See asyncio.Protocol."""
@@ -171,7 +171,7 @@ class Upstream(asyncio.Protocol):
         self._reason += reason
 
     def on_header(self, name: bytes, value: bytes) -> None:
-        """A header. Trailers, which follow a body, are left out."""
+        """A header. Trailers, which follow a body, are dropped."""
         if not self._has_head:
             self._headers.append((name, value, name.lower()))
 
@@ -182,18 +182,20 @@ class Upstream(asyncio.Protocol):
             return
         announced = value_of(self._headers, b"content-length") or b"0"
         is_chunked = value_of(self._headers, b"transfer-encoding") is not None
-        if status == NO_CONTENT:  # clients of HTTP/2 refuse it with a length
-            self._headers = [each for each in self._headers if each[2] not in (b"content-length", b"transfer-encoding")]
-        answer = self._answer = Answer(status, self._reason, self._headers)
+        if status == NO_CONTENT:  # HTTP/2 clients reject it if it has a length
+            self._headers = [
+                entry for entry in self._headers if entry[2] not in (b"content-length", b"transfer-encoding")
+            ]
+        response = self._response = Answer(status, self._reason, self._headers)
         if status < 200:
-            return exchange.interim(answer)
+            return exchange.interim(response)
         self._has_head = True
         has_body = status not in WITHOUT_BODY and exchange.request.method != b"HEAD"
-        # A careless backend sends a body that it announces, even if it must not. The next response would begin with it.
+        # A faulty backend may send a declared body even where none is allowed, which would corrupt the next response.
         may_send_more = not has_body and (is_chunked or announced.strip() != b"0")
         self._keeps_alive = self._parser.should_keep_alive() and not may_send_more
-        self._ends_with_connection = has_body and not is_chunked and answer.length is None
-        exchange.head(exchange.filter(answer))
+        self._ends_with_connection = has_body and not is_chunked and response.length is None
+        exchange.head(exchange.filter(response))
 
     def on_body(self, data: bytes) -> None:
         """A part of the response's body."""
@@ -209,14 +211,14 @@ class Upstream(asyncio.Protocol):
 
 
 class Pool:
-    """Idle connections by backend, the last used first."""
+    """Idle connections by backend, the most recently used first."""
 
     def __init__(self) -> None:
         self._idle: dict[Address, list[Upstream]] = defaultdict(list)
 
     @cached_property
     def _shared(self) -> "Shared":
-        """The connections of HTTP/2. Most clusters have none, so their code is loaded on first use."""
+        """The HTTP/2 connections. Most clusters have none, so their code is loaded on first use."""
         from proxy.ingress.http2.upstream import Shared
 
         return Shared(_open)
@@ -252,8 +254,8 @@ class Pool:
         return upstream
 
     def close(self) -> None:
-        """Close all that are idle."""
-        for upstream in [each for idle in self._idle.values() for each in idle]:
+        """Close all idle connections."""
+        for upstream in [item for idle in self._idle.values() for item in idle]:
             upstream.transport.close()
         if "_shared" in self.__dict__:
             self._shared.close()
@@ -262,14 +264,14 @@ class Pool:
 async def _open(address: Address, protocol: Any) -> Any:
     """Connect to a backend. Raises OSError, TimeoutError."""
     host, port, kind = address
-    secure = _trusting_all("h2" if kind in HTTP2 else "http/1.1") if kind in TLS else None
+    secure = _unverified_context("h2" if kind in HTTP2 else "http/1.1") if kind in TLS else None
     name = host if secure else None
     async with asyncio.timeout(CONNECT_TIMEOUT_S):
         *others, last = await _resolve(host)
         connect = partial(asyncio.get_running_loop().create_connection, protocol, ssl=secure, server_hostname=name)
-        for each in others:
+        for candidate in others:
             with suppress(OSError):
-                return (await connect(each, port))[1]
+                return (await connect(candidate, port))[1]
         return (await connect(last, port))[1]
 
 
@@ -280,11 +282,11 @@ async def _resolve(host: str) -> list[str]:
     entries = await asyncio.get_running_loop().getaddrinfo(host, None, type=socket.SOCK_STREAM)
     if addresses := [str(entry[4][0]) for entry in entries if not is_for_machine_only(str(entry[4][0]))]:
         return addresses
-    raise OSError(f"{host} has only addresses that are not for ingresses")
+    raise OSError(f"{host} has no address that ingresses are allowed to use")
 
 
-def _trusting_all(protocol: str) -> ssl.SSLContext:
-    """TLS to pods, whose certificates name no address that we could check."""
+def _unverified_context(protocol: str) -> ssl.SSLContext:
+    """An unverified TLS context for pods, whose certificates have no name that the proxy could check."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
     context.set_alpn_protocols([protocol])

@@ -36,7 +36,7 @@ class IngressWatch:
     """Watches Ingresses and Gateways, and is the ``references.Cluster`` of the latter.
 
     ``directory`` looks up services; call ``wake`` when they have changed. A node may read Secrets and Namespaces only
-    while it needs them, so their watches come and go.
+    while it needs them, so their watches are started and stopped on demand.
     """
 
     def __init__(
@@ -46,7 +46,7 @@ class IngressWatch:
         events: EventRecorder,
         on_first: Callable[[str], None] = lambda address: None,
     ) -> None:
-        """``on_first`` is called with the address of a backend that has got its first connection."""
+        """``on_first`` is called with the address of a backend that has received its first connection."""
         self._client, self._directory, self._events, self._on_first = client, directory, events, on_first
         self._ingresses, self._classes = Informer(client, Ingress), Informer(client, IngressClass)
         self._gateway_api = CustomInformers(client, names.RESOURCES, self.wake)

@@ -1,1 +1,1 @@
-"""Network policies: who may connect to whom. The node's packet filter and the proxy enforce them. See README.md."""
+"""Network policies. The node's packet filter and the proxy enforce them together. See README.md."""

@@ -24,17 +24,17 @@ OWN = "127.0.0.0/8"
 
 
 class Enforcer:
-    """Enforces the policies. The packet filter's table outlives this process, so that a restart lets nobody in.
+    """Enforces the policies. The packet filter's table outlives this process, so they stay enforced during a restart.
 
     The code that plans listeners calls ``refresh`` to learn whether it must plan all of them again, then ``close`` for
     the listeners of each service, and finally ``enforce``.
     """
 
     def __init__(self, client: Client, services: Sequence[str]) -> None:
-        """``services``: the networks of service addresses. The first names the table: clusters may share a machine."""
+        """``services`` are the service networks. The first names the table, because clusters may share a host."""
         self._filter = PacketFilter(table_of(services, "policy"))
         # The source addresses of a node's connections to its own services.
-        self._own = ranges.union(each for cidr in (*services, OWN) for each in ranges.network(cidr))
+        self._own = ranges.union(span for cidr in (*services, OWN) for span in ranges.network(cidr))
         self._client, self._policies = client, Informer(client, NetworkPolicy)
         self._others: Sequence[Informer[Any]] = ()
         self._isolation: Isolation | None = None
@@ -63,11 +63,11 @@ class Enforcer:
                         following.cancel()
                     following, self._others = None, ()
                 elif following is None:
-                    following = tasks.create_task(self._follow_others(ready, note), name="policies' objects")
+                    following = tasks.create_task(self._watch_selected(ready, note), name="policies' objects")
                 await changed.wait()
                 changed.clear()
 
-    async def _follow_others(self, ready: asyncio.Event, note: Callable[[Any, Any], None]) -> None:
+    async def _watch_selected(self, ready: asyncio.Event, note: Callable[[Any, Any], None]) -> None:
         """Watch the pods, namespaces and nodes that policies select, until cancelled."""
         others: list[Informer[Any]] = [Informer(self._client, kind) for kind in (Pod, Namespace, Node)]
         async with asyncio.TaskGroup() as tasks:
@@ -92,12 +92,12 @@ class Enforcer:
         return self._isolation != before
 
     def close(self, service: str, listeners: list[Listener]) -> list[Listener]:
-        """Return a service's listeners, with their backends closed to the clients that policies keep out."""
+        """Return a service's listeners, with their backends closed to the clients that policies deny."""
         self._closed.pop(service, None)
         if self._isolation is None:
             return listeners
         guarded = [_close(listener, self._isolation) for listener in listeners]
-        if closed := [each for listener in guarded for each in _closed(listener)]:
+        if closed := [entry for listener in guarded for entry in _closed(listener)]:
             self._closed[service] = closed
         return guarded
 
@@ -111,11 +111,11 @@ class Enforcer:
         return self._filter.forget()
 
     def enforce(self) -> bool:
-        """Update the packet filter. Returns False if the kernel refuses; try again."""
+        """Update the packet filter. Returns False if the kernel rejects the update; the caller must retry."""
         if self._isolation is None:
             self._filter.remove()
             return True
-        closed = [each for service in sorted(self._closed) for each in self._closed[service]]
+        closed = [entry for service in sorted(self._closed) for entry in self._closed[service]]
         return self._filter.keep(self._isolation, closed)
 
 
@@ -124,8 +124,8 @@ def _close(listener: Listener, isolation: Isolation) -> Listener:
         return listener
 
     def close(backend: Backend) -> Backend:
-        shut = isolation.shut_out(ranges.number(backend.address), listener.protocol, backend.port)
-        return backend._replace(closed_to=ranges.union((*backend.closed_to, *shut)) if backend.closed_to else shut)
+        denied = isolation.shut_out(ranges.number(backend.address), listener.protocol, backend.port)
+        return backend._replace(closed_to=ranges.union((*backend.closed_to, *denied)) if backend.closed_to else denied)
 
     return replace(listener, backends=tuple(map(close, listener.backends)))
 
@@ -134,6 +134,6 @@ def _closed(listener: Listener) -> list[Closed]:
     """Return the clients to which all backends of the listener are closed. No backend is closed to itself."""
     if not any(backend.closed_to for backend in listener.backends):
         return []
-    shut = reduce(ranges.common, (backend.closed_to for backend in listener.backends))
-    clients = ranges.without(shut, ranges.addresses(backend.address for backend in listener.backends))
+    denied = reduce(ranges.common, (backend.closed_to for backend in listener.backends))
+    clients = ranges.without(denied, ranges.addresses(backend.address for backend in listener.backends))
     return [Closed(listener.address, listener.protocol, listener.port, clients)] if clients else []

@@ -57,20 +57,20 @@ class Isolation:
     def shut_out(self, target: int, protocol: str, port: int) -> Ranges:
         """Return the clients that may not connect to this port of the pod, or any other host, at ``target``."""
         place = self.ingress.get(target)
-        senders = tuple(at for at in self._senders if not self._lets_out(at, target, protocol, port))
+        senders = tuple(at for at in self._senders if not self._allows_egress(at, target, protocol, port))
         key = (place, protocol, port, senders)
         if key not in self._answers:
-            self._answers[key] = self._shut_out(*key)
+            self._answers[key] = self._denied_clients(*key)
         return self._answers[key]
 
-    def _shut_out(self, place: int | None, protocol: str, port: int, senders: tuple[int, ...]) -> Ranges:
-        shut = [each for at in senders for each in self._senders[at]]
+    def _denied_clients(self, place: int | None, protocol: str, port: int, senders: tuple[int, ...]) -> Ranges:
+        denied = [span for at in senders for span in self._senders[at]]
         if place is not None:
-            open_to = (each for o in self.openings[place] if o.covers(protocol, port) for each in o.peers)
-            shut += ranges.invert(ranges.union(open_to))
-        return ranges.without(ranges.union(shut), self.hosts)
+            open_to = (span for o in self.openings[place] if o.covers(protocol, port) for span in o.peers)
+            denied += ranges.invert(ranges.union(open_to))
+        return ranges.without(ranges.union(denied), self.hosts)
 
-    def _lets_out(self, place: int, target: int, protocol: str, port: int) -> bool:
+    def _allows_egress(self, place: int, target: int, protocol: str, port: int) -> bool:
         return any(o.covers(protocol, port) and ranges.contains(o.peers, target) for o in self.openings[place])
 
     @cached_property
@@ -94,8 +94,8 @@ def isolate(
     nodes: Iterable[Node],
     own: Ranges = (),
 ) -> Isolation:
-    """Evaluate the policies. ``own``: more addresses that only nodes have."""
-    cluster, places = _Pods(pods, namespaces), _Places()
+    """Evaluate the policies. ``own`` are additional addresses that only nodes have."""
+    cluster, places = _Pods(pods, namespaces), _OpeningIndex()
     ingress: dict[int, list[int]] = defaultdict(list)
     egress: dict[int, list[int]] = defaultdict(list)
     for policy in policies:
@@ -114,7 +114,7 @@ def isolate(
             for address, _ in targets:
                 egress[address].append(place)
     nodes = list(nodes)
-    # The packet filter does not see what pods send to their machine, but it does see what they send to these nodes.
+    # The packet filter does not see what pods send to their host, but it does see what they send to these nodes.
     to_node = {
         node.metadata.name: places.add([Opening(ranges.addresses([node_ip]))])
         for node in nodes
@@ -131,7 +131,7 @@ def isolate(
     )
 
 
-class _Places:
+class _OpeningIndex:
     """Collects openings and gives them indexes. A pod that several policies select gets the openings of all."""
 
     def __init__(self) -> None:
@@ -171,9 +171,9 @@ class _Pods:
     def select(self, namespaces: tuple[str, ...], selector: LabelSelector) -> _Selection:
         key = (namespaces, selector.SerializeToString(deterministic=True))
         if key not in self._selected:
-            wanted = from_message(selector)
-            pods = (each for name in namespaces for each in self._by_namespace.get(name, ()))
-            chosen = [(address, pod) for address, pod in pods if wanted.matches(pod.metadata.labels)]
+            parsed = from_message(selector)
+            pods = (entry for name in namespaces for entry in self._by_namespace.get(name, ()))
+            chosen = [(address, pod) for address, pod in pods if parsed.matches(pod.metadata.labels)]
             self._selected[key] = _Selection(chosen, _ranges(chosen))
         return self._selected[key]
 
@@ -182,12 +182,12 @@ class _Pods:
         if not peers:
             return EVERYWHERE
         blocks = (_block(peer.ipBlock) if peer.HasField("ipBlock") else self._chosen(peer, namespace) for peer in peers)
-        return ranges.union(each for addresses in blocks for each in addresses)
+        return ranges.union(span for addresses in blocks for span in addresses)
 
     def within(self, addresses: Ranges) -> Iterator[tuple[int, Pod]]:
         """Return the pods that have one of these addresses."""
-        everybody = (each for pods in self._by_namespace.values() for each in pods)
-        return ((address, pod) for address, pod in everybody if ranges.contains(addresses, address))
+        all_pods = (entry for pods in self._by_namespace.values() for entry in pods)
+        return ((address, pod) for address, pod in all_pods if ranges.contains(addresses, address))
 
     def _chosen(self, peer: NetworkPolicyPeer, namespace: str) -> Ranges:
         return self.select(self._names(peer, namespace), peer.podSelector).addresses
@@ -195,8 +195,8 @@ class _Pods:
     def _names(self, peer: NetworkPolicyPeer, namespace: str) -> tuple[str, ...]:
         if not peer.HasField("namespaceSelector"):
             return (namespace,)
-        wanted = from_message(peer.namespaceSelector)
-        return tuple(each.metadata.name for each in self._namespaces if wanted.matches(each.metadata.labels))
+        selector = from_message(peer.namespaceSelector)
+        return tuple(item.metadata.name for item in self._namespaces if selector.matches(item.metadata.labels))
 
 
 def _ranges(pods: Iterable[tuple[int, Pod]]) -> Ranges:
@@ -204,7 +204,7 @@ def _ranges(pods: Iterable[tuple[int, Pod]]) -> Ranges:
 
 
 def _block(block: Any) -> Ranges:
-    excepted = ranges.union(each for cidr in getattr(block, "except") for each in ranges.network(cidr))
+    excepted = ranges.union(span for cidr in getattr(block, "except") for span in ranges.network(cidr))
     return ranges.without(ranges.network(block.cidr), excepted)
 
 
@@ -244,28 +244,30 @@ def _spans(port: Any, pod: Pod) -> Spans:
         return ((0, PORT_MAX),)
     if not _is_named(port):
         return ((port.port.intVal, port.endPort or port.port.intVal),)
-    declared = (each for container in pod.spec.containers for each in container.ports)
+    declared = (container_port for container in pod.spec.containers for container_port in container.ports)
     return tuple(
-        (each.containerPort, each.containerPort)
-        for each in declared
-        if each.name == port.port.strVal and (each.protocol or "TCP") == port.protocol
+        (container_port.containerPort, container_port.containerPort)
+        for container_port in declared
+        if container_port.name == port.port.strVal and (container_port.protocol or "TCP") == port.protocol
     )
 
 
 def _addresses(nodes: Iterable[Node]) -> Iterator[str]:
     for node in nodes:
-        for each in node.status.addresses:
-            if each.type in ("InternalIP", "ExternalIP") and ":" not in each.address:
-                yield each.address
+        for entry in node.status.addresses:
+            if entry.type in ("InternalIP", "ExternalIP") and ":" not in entry.address:
+                yield entry.address
         if node.spec.podCIDR and ":" not in node.spec.podCIDR:
-            yield node.spec.podCIDR.partition("/")[0]  # its address in the tunnels between machines
+            yield node.spec.podCIDR.partition("/")[0]  # its address in the tunnels between hosts
         if _address_among_pods(node):
-            yield str(IPv4Network(node.spec.podCIDR, strict=False)[1])  # its bridge, the machine's source address
+            yield str(IPv4Network(node.spec.podCIDR, strict=False)[1])  # its bridge, the host's source address
 
 
 def _address_among_pods(node: Node) -> str:
     """Return the node's address if it is in its own pod CIDR, as with the additional nodes of ``ctl up --nodes``."""
     cidr = node.spec.podCIDR
     pods = ranges.network(cidr) if cidr and ":" not in cidr else ()
-    internal = (each.address for each in node.status.addresses if each.type == "InternalIP" and ":" not in each.address)
+    internal = (
+        entry.address for entry in node.status.addresses if entry.type == "InternalIP" and ":" not in entry.address
+    )
     return next((address for address in internal if ranges.contains(pods, ranges.number(address))), "")

@@ -1,4 +1,4 @@
-"""Enforce network policies in the kernel: write the nftables table, and end connections that it forbids."""
+"""Enforces network policies in the kernel: writes the nftables table, and terminates forbidden connections."""
 
 import errno
 import logging
@@ -31,36 +31,36 @@ class PacketFilter:
         self._written: list[Request] | None = None
 
     def keep(self, isolation: Isolation, closed: Sequence[Closed]) -> bool:
-        """Replace the table's content. Returns False, and logs it, if the kernel refuses; try again."""
-        wanted = replace_table(self.table, isolation, closed)
-        if wanted == self._written:
+        """Replace the table's content. If the kernel rejects it, logs the error and returns False; retry then."""
+        desired = replace_table(self.table, isolation, closed)
+        if desired == self._written:
             return True
         if not self._written:
             _filter_bridges()
         self._written = None
         try:
             with Netlink(NETLINK_NETFILTER) as kernel:
-                kernel.request(*wanted)
+                kernel.request(*desired)
                 self._cut(kernel, isolation, closed)
         except NetlinkError as err:
-            log.error("network policies are not kept", extra={"cause": f"cannot {err.filename}: {err.strerror}"})
+            log.error("network policies are not enforced", extra={"cause": f"cannot {err.filename}: {err.strerror}"})
             return False
-        self._written = wanted
+        self._written = desired
         return True
 
     def _cut(self, kernel: Netlink, isolation: Isolation, closed: Sequence[Closed]) -> None:
         """Mark forbidden connections, which the table then drops. Forget those that are allowed again."""
         mark = cut_mark(self.table)
         changed = [
-            (each, is_cut)
-            for each in conntrack.connections(kernel)
-            if (is_cut := each.mark == mark) != is_forbidden(each, isolation, closed)
+            (connection, is_cut)
+            for connection in conntrack.connections(kernel)
+            if (is_cut := connection.mark == mark) != is_forbidden(connection, isolation, closed)
         ]
-        conntrack.mark(kernel, (each for each, is_cut in changed if not is_cut), mark)
-        conntrack.forget(kernel, (each for each, is_cut in changed if is_cut))
+        conntrack.mark(kernel, (connection for connection, is_cut in changed if not is_cut), mark)
+        conntrack.forget(kernel, (connection for connection, is_cut in changed if is_cut))
 
     def forget(self) -> bool:
-        """Write the table again next time, because somebody flushed it. Returns False if there is none to write."""
+        """Write the table again next time, because it was flushed. Returns False if there is none to write."""
         is_needed = bool(self._written)
         self._written = None if is_needed else self._written
         return is_needed
@@ -80,19 +80,19 @@ class PacketFilter:
 def is_forbidden(connection: Connection, isolation: Isolation, closed: Sequence[Closed]) -> bool:
     """Whether policies forbid an existing connection. Pure.
 
-    That happens if it is older than the policies, or than our knowledge of its pod.
+    That happens if it was opened before the policies existed, or before the proxy knew of its pod.
     """
     client, server = connection.client, connection.server
     protocol = NAMES.get(connection.protocol, "")
-    is_judged = client in isolation.egress or server in isolation.ingress
-    if is_judged and ranges.contains(isolation.shut_out(server, protocol, connection.port), client):
+    is_isolated = client in isolation.egress or server in isolation.ingress
+    if is_isolated and ranges.contains(isolation.shut_out(server, protocol, connection.port), client):
         return True
     of_node = ANY if ranges.contains(isolation.hosts, server) else None
     return any(
-        (each.protocol, each.port) == (protocol, connection.port)
-        and (each.address == of_node or ranges.number(each.address) == server)
-        and ranges.contains(each.clients, client)
-        for each in closed
+        (listener.protocol, listener.port) == (protocol, connection.port)
+        and (listener.address == of_node or ranges.number(listener.address) == server)
+        and ranges.contains(listener.clients, client)
+        for listener in closed
     )
 
 
@@ -104,4 +104,4 @@ def _filter_bridges() -> None:
         BRIDGED.write_text("1")
     except OSError as err:
         remedy = "load the kernel module br_netfilter"
-        log.error("policies between pods of one node are not kept", extra={"cause": str(err), "remedy": remedy})
+        log.error("policies between pods of one node are not enforced", extra={"cause": str(err), "remedy": remedy})

@@ -58,5 +58,5 @@ def without(one: Ranges, other: Ranges) -> Ranges:
 
 def contains(ranges: Sequence[Sequence[int]], address: int) -> bool:
     """Whether ``address`` is in ``ranges``."""
-    at = bisect_right(ranges, address, key=lambda each: each[0]) - 1
+    at = bisect_right(ranges, address, key=lambda span: span[0]) - 1
     return at >= 0 and address <= ranges[at][1]

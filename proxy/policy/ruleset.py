@@ -1,6 +1,6 @@
 """The nftables table that enforces network policies. It is the same on every node.
 
-In nft's own language, with sets of addresses named after their content::
+In nft syntax, with sets of addresses named after their content::
 
     table inet knarr_policy_10_96_0_0 {
         chain forward { type filter hook forward priority filter     # between pods, and between pods and the world
@@ -50,14 +50,14 @@ class Closed:
 
 
 def cut_mark(name: str) -> int:
-    """Return the mark for connections that a table forbids. Each table has its own: several may share a machine."""
+    """Return the mark for connections that a table forbids. Each table has its own: several may share a host."""
     return crc32(name.encode())
 
 
 def replace_table(name: str, isolation: Isolation, closed: Iterable[Closed]) -> list[Request]:
     """Return the transaction that creates or replaces the table."""
     table = Table(name)
-    services, nodeports = _of_services(table, closed)
+    services, nodeports = _service_chains(table, closed)
     source, destination = nft.load_ipv4("source", nft.R0), nft.load_ipv4("destination", nft.R0)
     service = [destination, nft.load_protocol(nft.R1), nft.load_port(nft.R2)]
     nodeport = [*nft.match_local_destination(), nft.load_protocol(nft.R0), nft.load_port(nft.R1)]
@@ -68,8 +68,8 @@ def replace_table(name: str, isolation: Isolation, closed: Iterable[Closed]) -> 
         [*nft.match_underway(), ACCEPT],
         other,
         [*table.match("source", isolation.hosts), ACCEPT],
-        table.jump("senders", ADDRESS, [source], _of_pods(table, "egress", isolation.egress, isolation)),
-        table.jump("receivers", ADDRESS, [destination], _of_pods(table, "ingress", isolation.ingress, isolation)),
+        table.jump("senders", ADDRESS, [source], _pod_chains(table, "egress", isolation.egress, isolation)),
+        table.jump("receivers", ADDRESS, [destination], _pod_chains(table, "ingress", isolation.ingress, isolation)),
     ]
     entering = [
         [*nft.match_mark(mark, equal=False), *nft.match_underway(), ACCEPT],
@@ -83,7 +83,7 @@ def replace_table(name: str, isolation: Isolation, closed: Iterable[Closed]) -> 
     return table.replacement()
 
 
-def _of_pods(table: Table, kind: str, pods: dict[int, int], isolation: Isolation) -> dict[bytes, str]:
+def _pod_chains(table: Table, kind: str, pods: dict[int, int], isolation: Isolation) -> dict[bytes, str]:
     """Return the chain of each isolated pod, by its address."""
     end = "source" if kind == "ingress" else "destination"
 
@@ -102,14 +102,14 @@ def _match(table: Table, end: str, opening: Opening) -> Rule:
     yield from table.match(end, opening.peers)
 
 
-def _of_services(table: Table, closed: Iterable[Closed]) -> tuple[dict[bytes, str], dict[bytes, str]]:
+def _service_chains(table: Table, closed: Iterable[Closed]) -> tuple[dict[bytes, str], dict[bytes, str]]:
     """Return the chains of closed listeners by address, protocol and port, and those of node ports without address."""
     services, nodeports = {}, {}
-    for each in closed:
-        chain = table.chain("service", each.clients, [[*table.match("source", each.clients), DROP]])
-        key = nft.protocol(PROTOCOLS[each.protocol]) + nft.port(each.port)
-        if each.address == ANY:
+    for listener in closed:
+        chain = table.chain("service", listener.clients, [[*table.match("source", listener.clients), DROP]])
+        key = nft.protocol(PROTOCOLS[listener.protocol]) + nft.port(listener.port)
+        if listener.address == ANY:
             nodeports[key] = chain
         else:
-            services[nft.ipv4(each.address) + key] = chain
+            services[nft.ipv4(listener.address) + key] = chain
     return services, nodeports

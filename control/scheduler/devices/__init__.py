@@ -1,1 +1,1 @@
-"""Devices for pods: what drivers offer, which devices fit a claim, and which of them a pod gets."""
+"""Dynamic Resource Allocation: the devices that drivers publish, which of them match a claim, and their allocation."""

@@ -1,6 +1,6 @@
 """Chooses devices for the claims of one pod on one node. Pure.
 
-The search tries devices in order and takes a choice back when the rest cannot be satisfied. Source: Kubernetes' page
+The search tries devices in order and backtracks when the remaining requests cannot be met. Source: Kubernetes' page
 "Dynamic Resource Allocation" and the API reference of ResourceClaim.
 """
 
@@ -19,12 +19,12 @@ DEVICES_MAX = 32
 
 
 class CannotAllocate(ValueError):
-    """No choice of devices satisfies the claims. The message says why."""
+    """No choice of devices satisfies the claims. The message has the reason."""
 
 
 @dataclass(frozen=True)
 class Choice:
-    """A device for a request of a claim. ``claim``: the number of the claim."""
+    """A device for a request of a claim. ``claim`` is the index of the claim."""
 
     claim: int
     request: str
@@ -34,15 +34,15 @@ class Choice:
 
 @dataclass(frozen=True)
 class Wish:
-    """A request, in one of its alternatives."""
+    """One alternative of a device request."""
 
     claim: int
     name: str
     """``request``, or ``request/alternative``."""
     devices: tuple[Offered, ...]
-    """Those that fit by themselves."""
+    """The devices that match the request, ignoring constraints between devices."""
     count: int
-    """How many are wanted; 0 for all."""
+    """The number of devices requested; 0 for all."""
     is_admin: bool
 
 
@@ -54,21 +54,24 @@ def allocate(
     labels: Mapping[str, str],
     taken: Collection[Key],
 ) -> list[Choice]:
-    """Choose devices that ``node`` reaches for all claims. ``taken``: the devices of other claims.
+    """Choose devices that ``node`` can access for all claims. ``taken`` are the devices of other claims.
 
     Raises CannotAllocate, SelectorFailed.
     """
     devices = inventory.on(node, labels)
-    wishes = [
-        [_wish(number, request.name, each, classes, devices) for each in _alternatives(request)]
+    requests = [
+        [
+            _build_subrequest(number, request.name, alternative, classes, devices)
+            for alternative in _alternatives(request)
+        ]
         for number, claim in enumerate(claims)
         for request in claim.spec.devices.requests
     ]
-    wants_all = any(not wish.count for alternatives in wishes for wish in alternatives)
+    wants_all = any(not subrequest.count for alternatives in requests for subrequest in alternatives)
     for driver, pool, slice_ in inventory.incomplete if wants_all else ():
         if slice_.spec.nodeName in ("", node):
-            raise CannotAllocate(f"pool {pool} of driver {driver} is incomplete: its driver still writes it")
-    search = _Search(claims, wishes, inventory, taken)
+            raise CannotAllocate(f"pool {pool} of driver {driver} is incomplete: its driver is still publishing it")
+    search = _Search(claims, requests, inventory, taken)
     if not search.solve(0):
         raise CannotAllocate("cannot allocate all claims")
     return search.chosen
@@ -78,40 +81,40 @@ def _alternatives(request: resource.DeviceRequest) -> Sequence[Any]:
     return [request.exactly] if request.HasField("exactly") else request.firstAvailable
 
 
-def _wish(
+def _build_subrequest(
     number: int,
     name: str,
-    wanted: Any,
+    request: Any,
     classes: Callable[[str], resource.DeviceClass | None],
     devices: Sequence[Offered],
 ) -> Wish:
-    class_ = classes(wanted.deviceClassName)
+    class_ = classes(request.deviceClassName)
     if class_ is None:
-        raise CannotAllocate(f"request {name}: device class {wanted.deviceClassName} does not exist")
-    expressions = tuple(each.cel.expression for each in (*class_.spec.selectors, *wanted.selectors))
+        raise CannotAllocate(f"request {name}: device class {request.deviceClassName} does not exist")
+    expressions = tuple(selector.cel.expression for selector in (*class_.spec.selectors, *request.selectors))
     fitting = tuple(
-        each
-        for each in devices
-        if holds(each, wanted.capacity) and satisfies(each, expressions) and tolerates(each, wanted.tolerations)
+        device
+        for device in devices
+        if holds(device, request.capacity) and satisfies(device, expressions) and tolerates(device, request.tolerations)
     )
-    is_exact = isinstance(wanted, resource.ExactDeviceRequest)
-    count = 0 if wanted.allocationMode == "All" else wanted.count or 1
-    full_name = name if is_exact else f"{name}/{wanted.name}"
-    return Wish(number, full_name, fitting, count, is_exact and wanted.adminAccess)
+    is_exact = isinstance(request, resource.ExactDeviceRequest)
+    count = 0 if request.allocationMode == "All" else request.count or 1
+    full_name = name if is_exact else f"{name}/{request.name}"
+    return Wish(number, full_name, fitting, count, is_exact and request.adminAccess)
 
 
 class _Search:
-    """The state of one search: what is chosen so far. Every step leaves it as it was if it fails."""
+    """The state of one search: the choices so far. A step that fails leaves the state unchanged."""
 
     def __init__(
         self,
         claims: Sequence[resource.ResourceClaim],
-        wishes: Sequence[Sequence[Wish]],
+        requests: Sequence[Sequence[Wish]],
         inventory: Inventory,
         taken: Collection[Key],
     ) -> None:
         self.chosen: list[Choice] = []
-        self._claims, self._wishes, self._limits = claims, wishes, inventory.counters
+        self._claims, self._requests, self._limits = claims, requests, inventory.counters
         self._taken = set(taken)
         self._used: Counters = {}
         self._steps = 0
@@ -122,34 +125,37 @@ class _Search:
 
     def solve(self, number: int) -> bool:
         """Satisfy the requests from ``number`` on."""
-        if number == len(self._wishes):
+        if number == len(self._requests):
             return True
-        return any(self._choose(wish, number, 0, wish.count or len(wish.devices)) for wish in self._wishes[number])
+        return any(
+            self._choose(subrequest, number, 0, subrequest.count or len(subrequest.devices))
+            for subrequest in self._requests[number]
+        )
 
-    def _choose(self, wish: Wish, number: int, first: int, left: int) -> bool:
-        """Take ``left`` more devices of a wish, from index ``first`` on, and satisfy the requests after it."""
-        if not wish.devices or len(self.chosen) > DEVICES_MAX * len(self._claims):
+    def _choose(self, subrequest: Wish, number: int, first: int, left: int) -> bool:
+        """Choose ``left`` more devices for a request, from index ``first`` on, and satisfy the requests after it."""
+        if not subrequest.devices or len(self.chosen) > DEVICES_MAX * len(self._claims):
             return False
         if not left:
             return self.solve(number + 1)
-        for index in range(first, len(wish.devices) - left + 1):
+        for index in range(first, len(subrequest.devices) - left + 1):
             self._steps += 1
             if self._steps > STEPS_MAX:
                 raise CannotAllocate("the claims have too many possible choices of devices")
-            choice = Choice(wish.claim, wish.name, wish.devices[index], wish.is_admin)
+            choice = Choice(subrequest.claim, subrequest.name, subrequest.devices[index], subrequest.is_admin)
             if self._take(choice):
-                if self._choose(wish, number, index + 1, left - 1):
+                if self._choose(subrequest, number, index + 1, left - 1):
                     return True
-                self._give_back()
+                self._backtrack()
         return False
 
     def _take(self, choice: Choice) -> bool:
         offered = choice.offered
-        if any(each.offered is offered and each.claim == choice.claim for each in self.chosen):
+        if any(other.offered is offered and other.claim == choice.claim for other in self.chosen):
             return False
         if not choice.is_admin and (offered.key in self._taken or not self._has_room(offered)):
             return False
-        if not all(self._agrees(choice, constraint) for constraint in self._constraints(choice)):
+        if not all(self._satisfies_constraint(choice, constraint) for constraint in self._constraints(choice)):
             return False
         if not choice.is_admin:
             self._taken.add(offered.key)
@@ -157,7 +163,7 @@ class _Search:
         self.chosen.append(choice)
         return True
 
-    def _give_back(self) -> None:
+    def _backtrack(self) -> None:
         choice = self.chosen.pop()
         if not choice.is_admin:
             self._taken.remove(choice.offered.key)
@@ -171,24 +177,24 @@ class _Search:
             self._used[name] = self._used.get(name, 0) + sign * amount
 
     def _constraints(self, choice: Choice) -> Iterator[resource.DeviceConstraint]:
-        for each in self._claims[choice.claim].spec.devices.constraints:
-            if concerns(each.requests, choice.request):
-                yield each
+        for constraint in self._claims[choice.claim].spec.devices.constraints:
+            if concerns(constraint.requests, choice.request):
+                yield constraint
 
-    def _agrees(self, choice: Choice, constraint: resource.DeviceConstraint) -> bool:
-        """Whether the device has the same attribute as the other devices of a constraint, or another one."""
+    def _satisfies_constraint(self, choice: Choice, constraint: resource.DeviceConstraint) -> bool:
+        """Whether the device's attribute matches, or is distinct from, that of the other devices of a constraint."""
         name = constraint.matchAttribute or constraint.distinctAttribute
         value = attribute_of(choice.offered, name)
         if value is None:
             return False
         others = [
-            attribute_of(each.offered, name)
-            for each in self.chosen
-            if each.claim == choice.claim and concerns(constraint.requests, each.request)
+            attribute_of(chosen.offered, name)
+            for chosen in self.chosen
+            if chosen.claim == choice.claim and concerns(constraint.requests, chosen.request)
         ]
         return all(other == value for other in others) if constraint.matchAttribute else value not in others
 
 
 def concerns(requests: Collection[str], name: str) -> bool:
-    """Whether a list of requests names one, or one of its alternatives. An empty list stands for all."""
+    """Whether a list of requests includes a request or one of its alternatives. An empty list includes all."""
     return not requests or name in requests or name.partition("/")[0] in requests

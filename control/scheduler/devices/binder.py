@@ -1,4 +1,4 @@
-"""Follows claims of devices and what drivers offer, and writes the allocation of a pod's claims before it is bound."""
+"""Watches resource claims and slices, and writes the allocation of a pod's claims before the pod is bound."""
 
 import asyncio
 import contextlib
@@ -15,47 +15,47 @@ from protos.k8s.resource_v1_pb2 import AllocationResult, DeviceClass, ResourceCl
 
 
 class DeviceBinder:
-    """Costs nothing until the first pod with a claim of devices. It calls ``changed`` when one may fit now."""
+    """Idle until the first pod with a resource claim. Calls ``changed`` when such a pod may have become schedulable."""
 
     def __init__(self, client: Client, changed: Callable[[], None]) -> None:
-        self.client, self._tell = client, changed
+        self.client, self._on_change = client, changed
         self.claims: Informer[ResourceClaim] = Informer(client, ResourceClaim)
         self.classes: Informer[DeviceClass] = Informer(client, DeviceClass)
         self.slices: Informer[ResourceSlice] = Informer(client, ResourceSlice)
-        self._late = Lazy(self.claims, self.classes, self.slices)
+        self._lazy_informers = Lazy(self.claims, self.classes, self.slices)
         self._inventory: Inventory | None = None
         self._assumed: dict[str, tuple[str, AllocationResult]] = {}
         """(uid, allocation) of claims by their keys, until the informer has it."""
         self.claims.add_handler(self._claim_changed)
-        self.classes.add_handler(lambda old, new: self._tell())
+        self.classes.add_handler(lambda old, new: self._on_change())
         self.slices.add_handler(self._slice_changed)
 
     def _claim_changed(self, old: ResourceClaim | None, new: ResourceClaim | None) -> None:
         if new is None or new.status.HasField("allocation"):
             self._assumed.pop(meta.key(new if new is not None else old), None)
-        self._tell()
+        self._on_change()
 
     def _slice_changed(self, old: Any, new: Any) -> None:
         self._inventory = None
-        self._tell()
+        self._on_change()
 
     async def claimed(self, pod: core.Pod, tasks: asyncio.TaskGroup) -> Claimed:
-        """The claims of a pod that has some."""
-        await self._late.ready(tasks)
+        """The resource claims of a pod."""
+        await self._lazy_informers.ready(tasks)
         claims = {}
         for name in filter(None, devices.claim_names(pod).values()):
             claim = self.claims.get(f"{pod.metadata.namespace}/{name}")
-            if claim is None:  # it was just made from its template, and the informer does not have it yet
+            if claim is None:  # it was just created from its template, and the informer does not have it yet
                 with contextlib.suppress(errors.NotFound):
                     claim = await self.client.get(ResourceClaim, name, pod.metadata.namespace)
-            claims[name] = self._known(claim) if claim is not None else None
+            claims[name] = self._with_assumed_allocation(claim) if claim is not None else None
         if self._inventory is None:
             self._inventory = inventory_of(self.slices.list())
         known = [claim.status.allocation for claim in self.claims.list()]
         taken = taken_by([*known, *(allocation for _, allocation in self._assumed.values())])
         return claimed_of(pod, claims.get, self._inventory, self.classes.get, taken)
 
-    def _known(self, claim: ResourceClaim) -> ResourceClaim:
+    def _with_assumed_allocation(self, claim: ResourceClaim) -> ResourceClaim:
         """The claim with the allocation that is being written for another pod."""
         uid, allocation = self._assumed.get(meta.key(claim), ("", None))
         if allocation is None or uid != claim.metadata.uid or claim.status.HasField("allocation"):
@@ -65,7 +65,7 @@ class DeviceBinder:
         return changed
 
     def assume(self, claimed: Claimed, node: str) -> None:
-        """Note the devices that the pod gets on ``node``: the next decisions must not give them away."""
+        """Assume the pod's devices on ``node`` as allocated, so that later decisions do not allocate them again."""
         uids = {meta.key(claim): claim.metadata.uid for claim in claimed.wanted}
         self._assumed.update({key: (uids[key], result) for key, result in claimed.results(node).items()})
 
@@ -81,7 +81,7 @@ class DeviceBinder:
             raise
 
     async def _reserve(self, claim: ResourceClaim, allocation: AllocationResult, pod: core.Pod) -> None:
-        """Write one claim. Others that share it may write it at the same time."""
+        """Write one claim, and retry on conflicts with other pods that share it."""
         known = self.claims.get(meta.key(claim)) or claim
         for is_last in (False, False, True):
             try:
@@ -101,14 +101,14 @@ class DeviceBinder:
         if not changed.status.HasField("allocation"):
             changed.status.allocation.CopyFrom(allocation)
         elif changed.status.allocation.devices != allocation.devices:
-            raise errors.Conflict(f'resourceclaim "{known.metadata.name}" has got other devices meanwhile')
+            raise errors.Conflict(f'resourceclaim "{known.metadata.name}" was allocated other devices in the meantime')
         if not devices.is_reserved(changed, pod):
             changed.status.reservedFor.append(devices.reference_to(pod))
         if changed.status != known.status:
             await self.client.update_status(changed)
 
     async def give_back(self, pod: core.Pod, claimed: Claimed) -> None:
-        """Take the devices from a claim that no other pod uses: they keep the pod away from all nodes that fit."""
+        """Deallocate a claim that no other pod uses: its devices keep the pod off all otherwise feasible nodes."""
         for claim in claimed.allocated:
             known = self.claims.get(meta.key(claim))
             if known is None or not known.status.HasField("allocation"):

@@ -1,4 +1,4 @@
-"""The claims of one pod: which nodes they allow, and what is written into them when the pod gets one. Pure."""
+"""The resource claims of one pod: which nodes they allow, and their allocation on the chosen node. Pure."""
 
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -48,7 +48,7 @@ class Claimed:
         """The allocation of each claim without one, by the claim's key. ``refusal`` has accepted the node."""
         return {
             meta.key(claim): allocation_of(
-                claim, [each for each in self._choices[node] if each.claim == number], node, self.classes
+                claim, [choice for choice in self._choices[node] if choice.claim == number], node, self.classes
             )
             for number, claim in enumerate(self.wanted)
         }
@@ -66,28 +66,27 @@ def claimed_of(
     for name in devices.claim_names(pod).values():
         claim = claim_of(name) if name else None
         if claim is None:
-            what = f'resourceclaim "{name}" not found' if name else "its resourceclaims are not made yet"
-            return Claimed(what)
+            reason = f'resourceclaim "{name}" not found' if name else "its resourceclaims have not been created yet"
+            return Claimed(reason)
         if meta.is_deleting(claim):
             return Claimed(f'resourceclaim "{name}" is being deleted')
-        if why := devices.misplaced(claim, pod):
-            return Claimed(why)
+        if error := devices.misplaced(claim, pod):
+            return Claimed(error)
         claims.append(claim)
-    had = [each for each in claims if each.status.HasField("allocation")]
-    return Claimed("", had, [each for each in claims if each not in had], inventory, classes, taken)
+    allocated = [claim for claim in claims if claim.status.HasField("allocation")]
+    return Claimed("", allocated, [claim for claim in claims if claim not in allocated], inventory, classes, taken)
 
 
 def taken_by(allocations: Iterable[resource.AllocationResult]) -> frozenset[Key]:
-    """The devices that are allocated. Those with admin access are free for others."""
-    results = (each for allocation in allocations for each in allocation.devices.results)
-    return frozenset((each.driver, each.pool, each.device) for each in results if not each.adminAccess)
+    """The devices that are allocated. Those allocated with admin access remain available to others."""
+    results = (result for allocation in allocations for result in allocation.devices.results)
+    return frozenset((result.driver, result.pool, result.device) for result in results if not result.adminAccess)
 
 
 def allocation_of(
     claim: resource.ResourceClaim, choices: Sequence[Choice], node: str, classes: ClassOf
 ) -> resource.AllocationResult:
-    """The allocation in a claim's status. It describes the devices: which they are, their settings, and the nodes that
-    reach them."""
+    """The allocation for a claim's status: the devices, their configuration, and the nodes that can access them."""
     allocation = resource.AllocationResult()
     for choice in choices:
         driver, pool, device = choice.offered.key
@@ -114,28 +113,28 @@ def allocation_of(
 
 def _class_of(claim: resource.ResourceClaim, name: str) -> str:
     request, _, alternative = name.partition("/")
-    for each in claim.spec.devices.requests:
-        if each.name == request:
+    for candidate in claim.spec.devices.requests:
+        if candidate.name == request:
             if not alternative:
-                return each.exactly.deviceClassName
-            return next(sub.deviceClassName for sub in each.firstAvailable if sub.name == alternative)
+                return candidate.exactly.deviceClassName
+            return next(sub.deviceClassName for sub in candidate.firstAvailable if sub.name == alternative)
     raise KeyError(name)
 
 
 def _reach(choices: Sequence[Choice], node: str) -> core.NodeSelector | None:
-    """The nodes that reach all devices; None if all nodes do."""
+    """A selector for the nodes that can access all the devices; None if all nodes can."""
     if any(choice.offered.node for choice in choices):
         own = core.NodeSelector()
         own.nodeSelectorTerms.add().matchFields.add(key="metadata.name", operator="In", values=[node])
         return own
-    together = core.NodeSelector()
+    combined = core.NodeSelector()
     for choice in choices:
         if choice.offered.selector is None:
             continue
-        if not together.nodeSelectorTerms:
-            together.nodeSelectorTerms.add()
+        if not combined.nodeSelectorTerms:
+            combined.nodeSelectorTerms.add()
         for term in choice.offered.selector.nodeSelectorTerms[:1]:  # validation allows one
             for name in ("matchExpressions", "matchFields"):
-                known = getattr(together.nodeSelectorTerms[0], name)
-                known.extend(each for each in getattr(term, name) if each not in known)
-    return together if together.nodeSelectorTerms else None
+                known = getattr(combined.nodeSelectorTerms[0], name)
+                known.extend(requirement for requirement in getattr(term, name) if requirement not in known)
+    return combined if combined.nodeSelectorTerms else None

@@ -1,4 +1,4 @@
-"""The devices that drivers offer, by the nodes that reach them. Pure.
+"""The devices that drivers publish, by the nodes that can access them. Pure.
 
 Source: the API reference of ResourceSlice.
 """
@@ -24,9 +24,9 @@ class Offered:
     key: Key
     device: resource.Device
     node: str = ""
-    """The only node that reaches it."""
+    """The only node that can access the device."""
     selector: core.NodeSelector | None = None
-    """The nodes that reach it. If there is neither, all do."""
+    """The nodes that can access the device. If neither field is set, all nodes can."""
 
     def reachable(self, labels: Mapping[str, str], node: str) -> bool:
         """Whether a node can use the device."""
@@ -35,10 +35,10 @@ class Offered:
         return self.selector is None or selectors.node_selector_matches(self.selector, labels, {"metadata.name": node})
 
     def uses(self) -> Iterator[tuple[tuple[str, str, str, str], float]]:
-        """The amounts that the device takes of the counters that it shares with others."""
-        for each in self.device.consumesCounters:
-            for name, counter in each.counters.items():
-                yield (*self.key[:2], each.counterSet, name), float(quantity.parse(counter.value.string))
+        """The amounts that the device consumes of the counters that it shares with others."""
+        for consumption in self.device.consumesCounters:
+            for name, counter in consumption.counters.items():
+                yield (*self.key[:2], consumption.counterSet, name), float(quantity.parse(counter.value.string))
 
 
 @dataclass
@@ -48,13 +48,13 @@ class Inventory:
     by_node: dict[str, list[Offered]] = field(default_factory=dict)
     shared: list[Offered] = field(default_factory=list)
     counters: Counters = field(default_factory=dict)
-    """How much the devices of a pool can take together."""
+    """The capacity of the shared counters of each pool."""
     incomplete: list[tuple[str, str, resource.ResourceSlice]] = field(default_factory=list)
     """(driver, pool, one of its slices)"""
 
     def on(self, node: str, labels: Mapping[str, str]) -> list[Offered]:
-        """The devices that a node reaches. Its own are first."""
-        return [*self.by_node.get(node, ()), *(each for each in self.shared if each.reachable(labels, node))]
+        """The devices that a node can access, its local devices first."""
+        return [*self.by_node.get(node, ()), *(device for device in self.shared if device.reachable(labels, node))]
 
     def all(self) -> Iterator[Offered]:
         """All devices."""
@@ -66,17 +66,17 @@ class Inventory:
 def inventory_of(slices: Iterable[resource.ResourceSlice]) -> Inventory:
     """Gather the slices of each pool's newest generation."""
     pools: defaultdict[tuple[str, str], list[resource.ResourceSlice]] = defaultdict(list)
-    for each in slices:
-        pools[each.spec.driver, each.spec.pool.name].append(each)
+    for slice_ in slices:
+        pools[slice_.spec.driver, slice_.spec.pool.name].append(slice_)
     inventory = Inventory()
-    for (driver, pool), every in sorted(pools.items()):
-        newest = max(each.spec.pool.generation for each in every)
-        current = [each for each in every if each.spec.pool.generation == newest]
+    for (driver, pool), pool_slices in sorted(pools.items()):
+        newest = max(slice_.spec.pool.generation for slice_ in pool_slices)
+        current = [slice_ for slice_ in pool_slices if slice_.spec.pool.generation == newest]
         if len(current) < current[0].spec.pool.resourceSliceCount:
             inventory.incomplete.append((driver, pool, current[0]))
             continue
-        for each in sorted(current, key=lambda each: each.metadata.name):
-            _add(inventory, each, driver, pool)
+        for slice_ in sorted(current, key=lambda item: item.metadata.name):
+            _add(inventory, slice_, driver, pool)
     return inventory
 
 

@@ -1,4 +1,4 @@
-"""Which devices fit a request: expressions in CEL, capacities and taints. Pure.
+"""Matches devices against a request: CEL expressions, capacities and taints. Pure.
 
 Source: Kubernetes' page "Dynamic Resource Allocation" and the API reference of CELDeviceSelector.
 """
@@ -15,18 +15,18 @@ KEEP_AWAY = ("NoSchedule", "NoExecute")
 
 
 class SelectorFailed(ValueError):
-    """An expression cannot be evaluated for a device. The message says why."""
+    """An expression cannot be evaluated for a device. The message has the reason."""
 
 
 @lru_cache(16384)
 def satisfies(offered: Offered, expressions: tuple[str, ...]) -> bool:
-    """Whether all expressions hold for the device. Cached, since every node asks. Raises SelectorFailed."""
+    """Whether all expressions hold for the device. Cached, since it is called for every node. Raises SelectorFailed."""
     if not expressions:
         return True
     from control.api.cel.budget import Failed
     from control.api.cel.program import evaluate
 
-    variables = {"device": _described(offered)}
+    variables = {"device": _to_cel_value(offered)}
     for text in expressions:
         try:
             result = evaluate(text, variables)
@@ -39,7 +39,7 @@ def satisfies(offered: Offered, expressions: tuple[str, ...]) -> bool:
     return True
 
 
-def _described(offered: Offered) -> dict[str, Any]:
+def _to_cel_value(offered: Offered) -> dict[str, Any]:
     """The device as an expression sees it: attributes and capacities by domain. A domain that it lacks is empty."""
     from control.api.cel.library.kubernetes import quantity_of, version_of
     from control.api.cel.values import Computed
@@ -62,7 +62,7 @@ def value_of(attribute: resource.DeviceAttribute, read_version: Callable[[str], 
         if field.name == "version":
             return read_version(value)
         if field.name == "versions":
-            return [read_version(each) for each in value]
+            return [read_version(version) for version in value]
         return value if isinstance(value, int | bool | str) else [*value]
     return None
 
@@ -80,7 +80,9 @@ def tolerates(offered: Offered, tolerations: Iterable[resource.DeviceToleration]
     """Whether a request tolerates the taints of the device."""
     known = list(tolerations)
     return all(
-        any(_covers(each, taint) for each in known) for taint in offered.device.taints if taint.effect in KEEP_AWAY
+        any(_covers(toleration, taint) for toleration in known)
+        for taint in offered.device.taints
+        if taint.effect in KEEP_AWAY
     )
 
 
@@ -90,10 +92,10 @@ def _covers(toleration: resource.DeviceToleration, taint: resource.DeviceTaint) 
     return toleration.operator == "Exists" or (bool(toleration.key) and toleration.value == taint.value)
 
 
-def holds(offered: Offered, wanted: resource.CapacityRequirements) -> bool:
+def holds(offered: Offered, requirements: resource.CapacityRequirements) -> bool:
     """Whether the device has the capacities that are requested."""
     offers = offered.device.capacity
     return all(
         name in offers and quantity.parse(offers[name].value.string) >= quantity.parse(amount.string)
-        for name, amount in wanted.requests.items()
+        for name, amount in requirements.requests.items()
     )

@@ -1,1 +1,1 @@
-"""HTTP/2, to clients and to backends."""
+"""The HTTP/2 protocol layer that client and backend connections share: sessions, streams and header fields."""

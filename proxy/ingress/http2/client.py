@@ -1,4 +1,4 @@
-"""Clients that speak HTTP/2. Their requests run side by side."""
+"""The server side of HTTP/2 connections. The requests of a connection run concurrently."""
 
 from collections.abc import Sequence
 from typing import Any
@@ -47,44 +47,44 @@ class ClientSession(Session):
         self.heard_at = self.state.clock()
         super().data_received(data)
 
-    def opened(self, id: int, meaning: Any) -> Stream:
+    def opened(self, id: int, head: Any) -> Stream:
         """See Session."""
-        if not isinstance(meaning, Request):
+        if not isinstance(head, Request):
             raise StreamFault(ErrorCode.PROTOCOL_ERROR, "a request begins with its method")
-        visit = Visit(self, id, meaning)
-        self._new.append(visit)
-        self.streams[id] = visit.stream
-        return visit.stream
+        exchange = Visit(self, id, head)
+        self._new.append(exchange)
+        self.streams[id] = exchange.stream
+        return exchange.stream
 
     def was_read(self) -> None:
         """Begin the new requests. A short one is then complete, and can be sent again if its backend fails."""
         new, self._new = self._new, []
-        for visit in new:
-            if not visit.is_answered:
-                visit.begin()
+        for exchange in new:
+            if not exchange.is_answered:
+                exchange.begin()
 
 
 class Visit(Exchange):
-    """A request of such a client, and its response."""
+    """An HTTP/2 request and its response."""
 
     client: ClientSession
 
     def __init__(self, client: ClientSession, id: int, request: Request) -> None:
         self.stream = Stream(client, id, self)
         length = value_of(request.headers, b"content-length")
-        self._left = int(length) if length is not None else None  # bytes of the body that the head has promised
+        self._left = int(length) if length is not None else None  # remaining bytes of the declared content-length
         self._head: tuple[int, list[tuple[bytes, bytes]]] | None = None  # yet to be sent
         super().__init__(client, request, fault_of(request))
 
-    # -- the request: streams.Ear --------------------------------------------------------------------------------
+    # -- the request: streams.StreamHandler ----------------------------------------------------------------------
 
-    def on_head(self, meaning: Any, is_end: bool) -> None:
-        """See streams.Ear. Trailers of requests are left out."""
-        if not is_end or isinstance(meaning, Request | Answer):
+    def on_head(self, head: Any, is_end: bool) -> None:
+        """See streams.StreamHandler. Trailers of requests are dropped."""
+        if not is_end or isinstance(head, Request | Answer):
             raise StreamFault(ErrorCode.PROTOCOL_ERROR, "trailers end a request")
 
     def on_data(self, data: bytes) -> None:
-        """See streams.Ear."""
+        """See streams.StreamHandler."""
         if self._left is not None:
             self._left -= len(data)
             if self._left < 0:
@@ -92,17 +92,17 @@ class Visit(Exchange):
         self.body(data)
 
     def on_end(self) -> None:
-        """See streams.Ear."""
+        """See streams.StreamHandler."""
         if self._left:
             raise StreamFault(ErrorCode.PROTOCOL_ERROR, "less than the content-length")
         self.end()
 
     def on_reset(self, code: int) -> None:
-        """See streams.Ear."""
+        """See streams.StreamHandler."""
         self.abandon()
 
     def on_room(self, is_full: bool) -> None:
-        """See streams.Ear."""
+        """See streams.StreamHandler."""
         self.hold_back_backend(is_full)
 
     @property
@@ -112,15 +112,15 @@ class Visit(Exchange):
 
     # -- the response --------------------------------------------------------------------------------------------
 
-    def interim(self, answer: Answer) -> None:
+    def interim(self, response: Answer) -> None:
         """See Exchange."""
-        self.stream.head(response_block(answer.status, answered(answer)))
+        self.stream.head(response_block(response.status, answered(response)))
 
-    def head(self, answer: Answer) -> None:
+    def head(self, response: Answer) -> None:
         """See Exchange."""
         self.has_head = True
-        self._head = answer.status, answered(answer)
-        if self.request.method == b"HEAD" or answer.status in WITHOUT_BODY:
+        self._head = response.status, answered(response)
+        if self.request.method == b"HEAD" or response.status in WITHOUT_BODY:
             self.finish()
 
     def data(self, data: bytes) -> None:
@@ -147,15 +147,15 @@ class Visit(Exchange):
         if head is not None:
             self.stream.head(response_block(*head))
 
-    def _write_refusal(self, why: Refusal) -> None:
+    def _write_refusal(self, refusal: Refusal) -> None:
         kind = value_of(self.request.headers, b"content-type") or b""
-        if kind.startswith(b"application/grpc") and why.status >= 400:
-            return self.stream.head(RESPONSE + trailers(GRPC_STATUS.get(why.status, 13), why.text), is_end=True)
-        fields = [(name, value) for _, value, name in why.all_headers]
-        has_body = self.request.method != b"HEAD" and bool(why.text)
-        self.stream.head(response_block(why.status, fields), is_end=not has_body)
+        if kind.startswith(b"application/grpc") and refusal.status >= 400:
+            return self.stream.head(RESPONSE + trailers(GRPC_STATUS.get(refusal.status, 13), refusal.text), is_end=True)
+        fields = [(name, value) for _, value, name in refusal.all_headers]
+        has_body = self.request.method != b"HEAD" and bool(refusal.text)
+        self.stream.head(response_block(refusal.status, fields), is_end=not has_body)
         if has_body:
-            self.stream.send(why.body)
+            self.stream.send(refusal.body)
             self.stream.end()
         return None
 

@@ -29,7 +29,7 @@ def interpret(fields: list[tuple[bytes, bytes]]) -> Request | Answer | Fields:
     """Return the head of a request or a response, or trailers, which have no pseudo-headers. Raises StreamFault."""
     count = next((at for at, (name, _) in enumerate(fields) if not name.startswith(b":")), len(fields))
     pseudo, regular = dict(fields[:count]), fields[count:]
-    if len(pseudo) != count or not all(_is_allowed(*each) for each in regular):
+    if len(pseudo) != count or not all(_is_allowed(*field) for field in regular):
         raise StreamFault(ErrorCode.PROTOCOL_ERROR, "malformed headers")
     if not pseudo:
         return tuple(regular)
@@ -51,10 +51,10 @@ def _request(pseudo: dict[bytes, bytes], regular: list[tuple[bytes, bytes]]) -> 
     method, target = pseudo.get(b":method", b""), pseudo.get(b":path", b"")
     hosts = {value for name, value in regular if name == b"host"}
     host = pseudo.get(b":authority") or next(iter(hosts), b"")
-    is_right = (
+    is_valid = (
         METHOD.fullmatch(method) and HOST.fullmatch(host) and not hosts - {host} and not pseudo.keys() - OF_REQUESTS
     )
-    if not is_right or (method != b"CONNECT" and (not TARGET.fullmatch(target) or b":scheme" not in pseudo)):
+    if not is_valid or (method != b"CONNECT" and (not TARGET.fullmatch(target) or b":scheme" not in pseudo)):
         raise StreamFault(ErrorCode.PROTOCOL_ERROR, "malformed request")
     lengths = [value for name, value in regular if name == b"content-length"]
     if len(set(lengths)) > 1:
@@ -74,7 +74,7 @@ def _headers(fields: Iterable[tuple[bytes, bytes]]) -> list[Header]:
 
 
 def _phrase(status: int) -> bytes:
-    """HTTP/1.1 clients are used to a phrase, which HTTP/2 has no longer."""
+    """The reason phrase, which HTTP/1.1 clients expect and HTTP/2 does not carry."""
     try:
         return HTTPStatus(status).phrase.encode()
     except ValueError:
@@ -86,14 +86,14 @@ def request_block(
 ) -> bytes:
     """Encode the head of a request."""
     head = ((b":method", method), (b":scheme", scheme), (b":authority", host), (b":path", target))
-    return b"".join([literal(*each) for each in (*head, *fields)])
+    return b"".join([literal(*field) for field in (*head, *fields)])
 
 
 def response_block(status: int, fields: Iterable[tuple[bytes, bytes]]) -> bytes:
     """Encode the head of a response."""
-    return b"".join([literal(b":status", b"%d" % status), *[literal(*each) for each in fields]])
+    return b"".join([literal(b":status", b"%d" % status), *[literal(*field) for field in fields]])
 
 
 def trailers_block(fields: Iterable[tuple[bytes, bytes]]) -> bytes:
     """Encode trailers."""
-    return b"".join([literal(*each) for each in fields])
+    return b"".join([literal(*field) for field in fields])

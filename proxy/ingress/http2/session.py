@@ -1,7 +1,7 @@
-"""One HTTP/2 connection of the ingress, at the end of a server or of a client: ``knarr/rpc/http2/core.py`` on a socket.
+"""One HTTP/2 connection of the ingress, on the server or client side: ``knarr/rpc/http2/core.py`` on a socket.
 
-It knows nothing of messages: what arrives on a stream goes to its ``Ear`` at once. What a peer can make us keep is
-bounded: streams, headers, and what a stream may send before its ear has taken the last of it.
+It does not interpret messages: what arrives on a stream goes directly to its ``StreamHandler``. The memory that a peer
+can occupy is bounded: streams, headers, and the data that a stream may send before its handler has consumed it.
 """
 
 import asyncio
@@ -22,7 +22,7 @@ CONNECTION_WINDOW_BYTES = 16 << 20
 
 
 class Session(asyncio.Protocol, Events):
-    """A connection. ``client.py`` and ``upstream.py`` say what a new stream is, and when the connection closes."""
+    """A connection. ``client.py`` and ``upstream.py`` define how streams open, and when the connection closes."""
 
     is_client = False
 
@@ -31,13 +31,13 @@ class Session(asyncio.Protocol, Events):
         self.core = Writer(self, self.is_client)
         self.streams: dict[int, Stream] = self.core.streams
         self.is_leaving = False
-        """No new streams: one end has said GOAWAY."""
+        """Whether either side has sent GOAWAY, so that no new streams are allowed."""
         self._reader = BlockReader(interpret)
 
-    # -- for those who know what it is for -----------------------------------------------------------------------
+    # -- for subclasses ------------------------------------------------------------------------------------------
 
-    def opened(self, id: int, meaning: Any) -> Stream:
-        """The client has opened a stream. Return it with its ear. May raise StreamFault."""
+    def opened(self, id: int, head: Any) -> Stream:
+        """The client has opened a stream. Return it with its handler. May raise StreamFault."""
         raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, "servers open no streams")
 
     def was_read(self) -> None:
@@ -80,7 +80,7 @@ class Session(asyncio.Protocol, Events):
             stream.ear.on_reset(ErrorCode.CANCEL)
 
     def pause_writing(self) -> None:
-        """See asyncio.Protocol. We do not read either, lest answers to frames pile up."""
+        """See asyncio.Protocol. Reading is paused too, so that responses to frames do not accumulate."""
         self.core.is_paused = True
         self.transport.pause_reading()
 
@@ -95,8 +95,8 @@ class Session(asyncio.Protocol, Events):
             return
         try:
             self.core.receive(data)
-        except ConnectionFault as fault:
-            self.leave(fault.code, str(fault))
+        except ConnectionFault as error:
+            self.leave(error.code, str(error))
             self.connection_lost(None)
         else:
             self.was_read()
@@ -105,18 +105,18 @@ class Session(asyncio.Protocol, Events):
 
     def on_open(self, id: int, block: bytes, ends: bool) -> None:
         """See Events."""
-        meaning = self._reader.known.get(block) or self._reader.read(block)
+        head = self._reader.known.get(block) or self._reader.read(block)
         if self.is_leaving or len(self.streams) >= STREAMS_MAX:
             raise StreamFault(ErrorCode.REFUSED_STREAM, "no more streams")
-        stream = self.opened(id, meaning)
+        stream = self.opened(id, head)
         if ends:
             self._ended(stream)
 
     def on_headers(self, stream: Stream | None, block: bytes, ends: bool) -> None:
         """See Events."""
-        meaning = self._reader.known.get(block) or self._reader.read(block)
+        head = self._reader.known.get(block) or self._reader.read(block)
         if stream is not None:
-            stream.ear.on_head(meaning, ends)
+            stream.ear.on_head(head, ends)
             if ends:
                 self._ended(stream)
 
@@ -144,7 +144,7 @@ class Session(asyncio.Protocol, Events):
     def on_goaway(self, last: int, text: str) -> None:
         """See Events."""
         self.is_leaving = True
-        for stream in [each for id, each in self.streams.items() if id > last and self.is_client]:
+        for stream in [candidate for id, candidate in self.streams.items() if id > last and self.is_client]:
             self.on_reset(stream, ErrorCode.REFUSED_STREAM)
         self.leave()
 
@@ -155,7 +155,7 @@ class Session(asyncio.Protocol, Events):
             stream.ear.on_room(False)
 
     def on_sent(self, stream: Stream) -> None:
-        """We send no more on a stream. A client that still does is told to stop (§8.1)."""
+        """This side has finished sending on a stream. A client that is still sending gets a reset (§8.1)."""
         if stream.has_ended:
             self.forget(stream)
         elif not self.is_client:

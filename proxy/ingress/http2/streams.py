@@ -1,47 +1,47 @@
-"""The streams of an HTTP/2 connection, as both ends of the proxy use them."""
+"""The streams of an HTTP/2 connection, for both the client side and the backend side of the proxy."""
 
 from typing import Any, Protocol
 
 from knarr.rpc.http2 import core, frames
 
 STREAM_WINDOW_BYTES = 256 << 10
-"""A peer may send so many bytes on a stream before we have taken any."""
+"""The number of bytes that a peer may send on a stream before any are consumed."""
 QUEUE_BYTES = 64 << 10
-"""When a stream has so much to send, its source has to wait."""
+"""When a stream has this many bytes queued, its source is paused."""
 
 
 class Ear(Protocol):
-    """Gets what arrives on a stream."""
+    """Receives the events of a stream."""
 
-    def on_head(self, meaning: Any, is_end: bool) -> None:
+    def on_head(self, head: Any, is_end: bool) -> None:
         """Headers, or trailers: see ``fields.interpret``. May raise StreamFault."""
 
     def on_data(self, data: bytes) -> None:
         """A part of the body. May raise StreamFault."""
 
     def on_end(self) -> None:
-        """The peer sends no more. May raise StreamFault."""
+        """The peer has finished sending. May raise StreamFault."""
 
     def on_reset(self, code: int) -> None:
-        """The stream has ended before its time. Nothing else follows."""
+        """The stream was reset. No further events follow."""
 
     def on_room(self, is_full: bool) -> None:
-        """The peer takes no more data for now (``is_full``), or does again."""
+        """The send queue has become full (``is_full``), or has drained."""
 
 
 class Stream(core.Stream):
-    """One stream of a ``session.Session``. After ``end`` and the peer's end, or after ``reset``, it is gone."""
+    """One stream of a ``session.Session``. It is closed after ``end`` and the peer's end, or after ``reset``."""
 
     __slots__ = ("ear", "is_full", "is_held", "is_last", "session")
 
     def __init__(self, session: Any, id: int, ear: Ear) -> None:
         core.Stream.__init__(self, id, session.core.initial_window)
         self.session, self.ear = session, ear
-        self.is_last = False  # we send no more than what is queued
+        self.is_last = False  # nothing is sent after what is queued
         self.is_full = self.is_held = False
 
     def head(self, block: bytes, is_end: bool = False) -> None:
-        """Send headers. ``is_end``: and nothing else."""
+        """Send headers. With ``is_end``, they end the stream."""
         self.session.core.send(frames.header_frames(self.id, block, is_end))
         if is_end:
             self.is_last = True
@@ -60,20 +60,20 @@ class Stream(core.Stream):
             self.ear.on_room(True)
 
     def end(self, trailers: bytes = b"") -> None:
-        """Send no more after what is queued, and these trailers."""
+        """End the stream after the queued data and these trailers."""
         if not self.is_last:
             self.is_last = True
             self.session.core.end(self, trailers and frames.header_frames(self.id, trailers, is_end=True))
 
     def reset(self, code: int) -> None:
-        """End the stream at once. The ear hears no more."""
+        """Reset the stream immediately. Its handler gets no further events."""
         if self.id in self.session.streams:
             self.has_ended = self.is_last = True
             self.session.core.send(frames.reset(self.id, code))
             self.session.forget(self)
 
     def hold(self, is_held: bool) -> None:
-        """Give the peer no credit for more data, or do so again."""
+        """Withhold flow control credit from the peer, or resume granting it."""
         self.is_held = is_held
         if not is_held:
             self.credit()

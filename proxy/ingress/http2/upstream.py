@@ -1,4 +1,4 @@
-"""Requests to backends that speak HTTP/2. All that go to the same backend share a connection."""
+"""Requests to HTTP/2 backends. Requests to the same backend share a connection."""
 
 import asyncio
 from collections import defaultdict
@@ -12,7 +12,7 @@ from proxy.ingress.http2.streams import Stream
 from proxy.ingress.messages import WITHOUT_BODY, Answer, forwarded, value_of
 
 TRIES = 8
-"""Connections that one request waits for."""
+"""The maximum number of connection attempts that one request waits for."""
 
 
 class Backend(Session):
@@ -25,13 +25,13 @@ class Backend(Session):
     def __init__(self, forget: Callable[["Backend"], None]) -> None:
         """``forget`` is called when the connection is lost."""
         super().__init__()
-        self._forget_it = forget
+        self._on_lost = forget
 
     @property
     def has_room(self) -> bool:
-        """Whether it takes another request."""
-        most = min(self.core.streams_max, STREAMS_MAX)
-        return not self.is_leaving and len(self.streams) < most and self.core.last_stream < 1 << 30
+        """Whether the connection accepts another request."""
+        limit = min(self.core.streams_max, STREAMS_MAX)
+        return not self.is_leaving and len(self.streams) < limit and self.core.last_stream < 1 << 30
 
     def connection_made(self, transport: Any) -> None:
         """See asyncio.Protocol."""
@@ -41,7 +41,7 @@ class Backend(Session):
 
     def connection_lost(self, err: Exception | None) -> None:
         """See asyncio.Protocol."""
-        self._forget_it(self)
+        self._on_lost(self)
         super().connection_lost(err)
 
     def open(self, ear: "Call") -> Stream:
@@ -62,7 +62,7 @@ class Call:
         self._backend = backend
         self._exchange: Any = None
         self._has_head = False
-        self._left: int | None = None  # bytes of the body that the head has promised
+        self._left: int | None = None  # remaining bytes of the declared content-length
 
     # -- exchange.Upstream ---------------------------------------------------------------------------------------
 
@@ -98,31 +98,31 @@ class Call:
         self._exchange = None
         self._stream.reset(ErrorCode.CANCEL)  # unless both sides have ended
 
-    # -- streams.Ear ---------------------------------------------------------------------------------------------
+    # -- streams.StreamHandler -----------------------------------------------------------------------------------
 
-    def on_head(self, meaning: Any, is_end: bool) -> None:
-        """See streams.Ear."""
+    def on_head(self, head: Any, is_end: bool) -> None:
+        """See streams.StreamHandler."""
         exchange = self._exchange
         if exchange is None:
             return
         if self._has_head:
-            if isinstance(meaning, Answer) or not is_end:
+            if isinstance(head, Answer) or not is_end:
                 raise StreamFault(ErrorCode.PROTOCOL_ERROR, "trailers end a response")
             self._check_end()
-            return exchange.finish(meaning)
-        if not isinstance(meaning, Answer) or meaning.status == 101:
+            return exchange.finish(head)
+        if not isinstance(head, Answer) or head.status == 101:
             raise StreamFault(ErrorCode.PROTOCOL_ERROR, "a response begins with its status")
-        if meaning.status < 200:
-            return exchange.interim(meaning)
+        if head.status < 200:
+            return exchange.interim(head)
         self._has_head = True
-        has_body = meaning.status not in WITHOUT_BODY and exchange.request.method != b"HEAD"
-        self._left = meaning.length if has_body else None
-        exchange.head(exchange.filter(meaning))
+        has_body = head.status not in WITHOUT_BODY and exchange.request.method != b"HEAD"
+        self._left = head.length if has_body else None
+        exchange.head(exchange.filter(head))
         if not is_end:
             exchange.flush()
 
     def on_data(self, data: bytes) -> None:
-        """See streams.Ear."""
+        """See streams.StreamHandler."""
         if self._exchange is None:
             return
         if self._left is not None:
@@ -137,25 +137,25 @@ class Call:
             raise StreamFault(ErrorCode.PROTOCOL_ERROR, "less than the content-length")
 
     def on_end(self) -> None:
-        """See streams.Ear."""
+        """See streams.StreamHandler."""
         exchange = self._exchange
         if exchange is None:
             return
         if not self._has_head:
-            return exchange.broken("it ends without a status")
+            return exchange.broken("the stream ended without a status")
         if not exchange.is_answered:
             self._check_end()
             exchange.finish()
         exchange.flush()
 
     def on_reset(self, code: int) -> None:
-        """See streams.Ear."""
+        """See streams.StreamHandler."""
         exchange, self._exchange = self._exchange, None
         if exchange is not None:
             exchange.ended(is_unseen=code == ErrorCode.REFUSED_STREAM)
 
     def on_room(self, is_full: bool) -> None:
-        """See streams.Ear."""
+        """See streams.StreamHandler."""
         if self._exchange is not None:
             self._exchange.hold_back_client(is_full)
 
@@ -167,40 +167,40 @@ class Shared:
         """``open(address, protocol)`` connects. It raises OSError, TimeoutError."""
         self._open = open
         self._backends: dict[Any, list[Backend]] = defaultdict(list)
-        self._joining: dict[Any, asyncio.Task[None]] = {}
+        self._connecting: dict[Any, asyncio.Task[None]] = {}
 
     def take(self, address: Any) -> Call | None:
         """Return a request on a connection that is open, or None."""
-        backend = next((each for each in self._backends.get(address, ()) if each.has_room), None)
+        backend = next((candidate for candidate in self._backends.get(address, ()) if candidate.has_room), None)
         return Call(backend) if backend is not None else None
 
     async def connect(self, address: Any) -> Call:
-        """Open a connection, one for all who wait. Raises OSError, TimeoutError."""
-        for _ in range(TRIES):  # others may fill a connection before it is our turn
+        """Open one connection for all waiting requests. Raises OSError, TimeoutError."""
+        for _ in range(TRIES):  # other requests may fill a connection before this one resumes
             if (call := self.take(address)) is not None:
                 return call
-            if address not in self._joining:
-                joining = self._joining[address] = asyncio.create_task(self._join(address))
-                joining.add_done_callback(lambda done: done.cancelled() or done.exception())  # somebody has seen it
-            await asyncio.shield(self._joining[address])
+            if address not in self._connecting:
+                joining = self._connecting[address] = asyncio.create_task(self._add_connection(address))
+                joining.add_done_callback(lambda done: done.cancelled() or done.exception())  # mark it as retrieved
+            await asyncio.shield(self._connecting[address])
         raise ConnectionError("it accepts connections, and closes them at once")
 
-    async def _join(self, address: Any) -> None:
+    async def _add_connection(self, address: Any) -> None:
         try:
-            backend = await self._open(address, lambda: Backend(lambda gone: self._forget(address, gone)))
+            backend = await self._open(address, lambda: Backend(lambda closed: self._forget(address, closed)))
             if not backend.core.is_closed:
                 self._backends[address].append(backend)
         finally:
-            del self._joining[address]
+            del self._connecting[address]
 
-    def _forget(self, address: Any, gone: Backend) -> None:
+    def _forget(self, address: Any, closed: Backend) -> None:
         backends = self._backends.get(address, [])
-        if gone in backends:
-            backends.remove(gone)
+        if closed in backends:
+            backends.remove(closed)
         if not backends:
             self._backends.pop(address, None)
 
     def close(self) -> None:
-        """Close each after its last response."""
-        for backend in [each for backends in self._backends.values() for each in backends]:
+        """Close each connection after its last response."""
+        for backend in [item for backends in self._backends.values() for item in backends]:
             backend.leave()
