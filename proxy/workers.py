@@ -203,7 +203,7 @@ class Workers:
                 self._on_message(message)
 
     def _grow(self, tasks: asyncio.TaskGroup) -> None:
-        """Start another process if all are busy and a processor is idle."""
+        """Start another process if all are busy and a CPU is idle."""
         workers, idle = self._all(), self._cpus.idle()
         is_busy = min(worker.load for worker in workers) >= BUSY <= idle
         if is_busy and len(workers) < self._processes_max and not self._is_growing:

@@ -109,7 +109,7 @@ class EventRecorder:
     async def _send(self, recorded: _QueuedEvent) -> None:
         known = self._sent.get(recorded.identity)
         try:
-            event = await (self._increment(known, recorded) if known is not None else self._first(recorded))
+            event = await (self._increment(known, recorded) if known is not None else self._create(recorded))
         except errors.ApiError as err:
             self._sent.pop(recorded.identity, None)
             log.debug("event not recorded", extra={"reason": recorded.reason, "cause": err.message})
@@ -119,7 +119,7 @@ class EventRecorder:
         while len(self._sent) > REMEMBERED_MAX:
             self._sent.popitem(last=False)
 
-    async def _first(self, recorded: _QueuedEvent) -> core.Event:
+    async def _create(self, recorded: _QueuedEvent) -> core.Event:
         fields = (recorded.type, recorded.reason, recorded.message, recorded.at, recorded.component)
         event = event_about(recorded.reference, *fields)
         if self._host:
@@ -133,4 +133,4 @@ class EventRecorder:
                 core.Event, known.name, patch, namespace=known.namespace, patch_type="merge"
             )
         except errors.NotFound:
-            return await self._first(recorded)
+            return await self._create(recorded)

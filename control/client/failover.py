@@ -149,7 +149,7 @@ class Stream:
     """A call with a stream of responses, over which the caller iterates once."""
 
     def __init__(self, servers: Failover, request: Any, options: dict[str, Any]) -> None:
-        self._servers, self._wanted = servers, request
+        self._servers, self._request = servers, request
         self._timeout_s = options.pop("timeout", None)
         self._options = options
         self._call: Any = None
@@ -166,7 +166,7 @@ class Log(Stream):
     async def __aiter__(self) -> AsyncGenerator[Any, None]:
         """The chunks. Raises what a call raises."""
         attempt, request = Attempt(self._servers, self._timeout_s), LogRequest()
-        request.CopyFrom(self._wanted)
+        request.CopyFrom(self._request)
         is_repeatable = True
         while True:
             try:
@@ -233,7 +233,7 @@ class Watch(Stream):
 
     async def __aiter__(self) -> AsyncGenerator[pb.WatchEvent, None]:
         """The events, each once. Raises what a call raises."""
-        request, original = pb.WatchRequest(), self._wanted
+        request, original = pb.WatchRequest(), self._request
         request.CopyFrom(original)
         # Initial events are not ordered by version, so the watch can resume only from the bookmark that follows them.
         can_resume = original.resource_version not in ("", "0") and not original.send_initial_events

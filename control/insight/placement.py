@@ -124,15 +124,15 @@ class Placement:
         nodes_by_reason: dict[str, list[str]] = defaultdict(list)
         for verdict in self.decision.verdicts:
             if not verdict.fits:
-                nodes_by_reason[self._words(verdict.refused_by, verdict.reasons, self.infos[verdict.node])].append(
-                    verdict.node
-                )
+                nodes_by_reason[
+                    self._describe_rejection(verdict.refused_by, verdict.reasons, self.infos[verdict.node])
+                ].append(verdict.node)
         return [
             because(f"{'Node' if len(names) == 1 else 'Each of the nodes'} {listed(names)} {text}")
             for text, names in sorted(nodes_by_reason.items(), key=lambda item: -len(item[1]))
         ]
 
-    def _words(self, filter_: str, reasons: tuple[str, ...], info: NodeInfo) -> str:
+    def _describe_rejection(self, filter_: str, reasons: tuple[str, ...], info: NodeInfo) -> str:
         """The reasons of a filter, with the numbers behind them."""
         if filter_ == "fit":
             return "; ".join(self._describe_shortage(reason, info) for reason in reasons)
@@ -179,7 +179,11 @@ class Placement:
             return "", [], self.world.get("nodes", info.name)
         if filter_ == "volumes" and (claim := self._claim_obstacle()):
             return claim
-        return f"Node {info.name} {self._words(filter_, reasons, info)}", [*self._steps(filter_, reasons, info)], None
+        return (
+            f"Node {info.name} {self._describe_rejection(filter_, reasons, info)}",
+            [*self._steps(filter_, reasons, info)],
+            None,
+        )
 
     def _claim_obstacle(self) -> tuple[str, list[Step], Any | None] | None:
         for name in claims.used_by(self.pod):

@@ -59,9 +59,9 @@ class Isolation:
         place = self.ingress.get(target)
         senders = tuple(at for at in self._senders if not self._allows_egress(at, target, protocol, port))
         key = (place, protocol, port, senders)
-        if key not in self._answers:
-            self._answers[key] = self._denied_clients(*key)
-        return self._answers[key]
+        if key not in self._denied_cache:
+            self._denied_cache[key] = self._denied_clients(*key)
+        return self._denied_cache[key]
 
     def _denied_clients(self, place: int | None, protocol: str, port: int, senders: tuple[int, ...]) -> Ranges:
         denied = [span for at in senders for span in self._senders[at]]
@@ -82,7 +82,7 @@ class Isolation:
         return {place: ranges.union(addresses) for place, addresses in by_place.items()}
 
     @cached_property
-    def _answers(self) -> dict[Any, Ranges]:
+    def _denied_cache(self) -> dict[Any, Ranges]:
         """Cache of ``shut_out``: many backends have the same result, which may be long."""
         return {}
 

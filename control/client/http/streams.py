@@ -63,14 +63,14 @@ class Call:
 
     async def _run(self, relay: Relay) -> None:
         try:
-            async for response in relay(self._sent()):
+            async for response in relay(self._iter_requests()):
                 await self._responses.put(response)
         except StreamFailed as err:
             raise InternalError(str(err)) from err
         finally:
             await self._responses.put(None)
 
-    async def _sent(self) -> AsyncIterator[Any]:
+    async def _iter_requests(self) -> AsyncIterator[Any]:
         while True:
             yield await self._requests.get()
 
