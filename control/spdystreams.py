@@ -14,7 +14,7 @@ from typing import Any
 from control.relay import StreamFailed, exit_of
 from knarr.streams.spdy.codec import Data, GoneAway, Reset
 from knarr.streams.spdy.link import SpdyLink
-from knarr.streams.spdy.opening import Refused, connect
+from knarr.streams.spdy.opening import UpgradeRefused, connect
 from protos.knarr import stream_pb2 as pb
 
 COMMAND, FORWARD = "v4.channel.k8s.io", "portforward.k8s.io"
@@ -92,7 +92,7 @@ async def forward_to_runtime(
         async with connect(url, [FORWARD], tls) as link, aclosing(connection(link, port, requests)) as messages:
             async for message in messages:
                 yield message
-    except (Refused, OSError) as err:
+    except (UpgradeRefused, OSError) as err:
         raise StreamFailed(f"port forward failed: {err}") from err
 
 

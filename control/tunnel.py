@@ -70,7 +70,7 @@ async def tunnel(
         lines = [f"{request.method} {path} HTTP/1.1", f"Host: {target.netloc}"]
         lines += [f"{name}: {value}" for name, value in (*upgrade, *sent)]
         writer.write(("\r\n".join(lines) + "\r\n\r\n").encode("utf-8", "surrogateescape"))
-        client = take_over(request)
+        client = hijack(request)
     except BaseException:
         writer.close()
         raise
@@ -78,7 +78,7 @@ async def tunnel(
         await asyncio.shield(in_background(_pipe(client, (reader, writer))))
     finally:
         client[1].close()
-    return Answered()
+    return HijackedResponse()
 
 
 def _without_token(header: tuple[str, str]) -> tuple[str, str]:
@@ -87,7 +87,7 @@ def _without_token(header: tuple[str, str]) -> tuple[str, str]:
     return (name, ", ".join(bearer.split(value)[0])) if name.lower() == "sec-websocket-protocol" else header
 
 
-class Answered(web.Response):
+class HijackedResponse(web.Response):
     """The response to a request whose connection was hijacked: there is nothing left to send."""
 
     def __init__(self, status: int = 200) -> None:
@@ -115,7 +115,7 @@ class _HijackedProtocol(LosslessProtocol):
         self._owner.connection_lost(exc)
 
 
-def take_over(request: web.BaseRequest) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+def hijack(request: web.BaseRequest) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
     """Hijack the client's connection as a stream. aiohttp no longer reads or writes it. Raises ConnectionError."""
     transport: Any = request.transport
     if transport is None:
@@ -129,10 +129,10 @@ def take_over(request: web.BaseRequest) -> tuple[asyncio.StreamReader, asyncio.S
     return reader, asyncio.StreamWriter(transport, protocol, reader, loop)
 
 
-End = tuple[asyncio.StreamReader, asyncio.StreamWriter]
+StreamPair = tuple[asyncio.StreamReader, asyncio.StreamWriter]
 
 
-async def _pipe(client: End, server: End) -> None:
+async def _pipe(client: StreamPair, server: StreamPair) -> None:
     """Copy until either side closes: both protocols end a stream with messages, never by half-closing TCP. The server
     still gets all that the client has sent."""
     inward, outward = (

@@ -22,7 +22,7 @@ from cri_runtime import engine
 from cri_runtime.build.limit import DEFAULT_BYTES
 from cri_runtime.build.pod_runner import PodRunner
 from cri_runtime.cgroups import detect
-from cri_runtime.cgroups.watched import Watched
+from cri_runtime.cgroups.watched import EmulatedCgroups
 from cri_runtime.engine import sockets
 from cri_runtime.network import BridgeNetwork, CNINetwork
 from cri_runtime.network.assigned import AssignedNetwork
@@ -30,26 +30,26 @@ from cri_runtime.network.bridge import CLUSTER_CIDRS
 from cri_runtime.network.errors import NetworkError
 from cri_runtime.network.types import HostNetwork, Network
 from cri_runtime.nri.plugins import Plugins
-from cri_runtime.pod.aftercare import Aftercare
+from cri_runtime.pod.aftercare import EngineActivator
 from cri_runtime.pod.cdi import DIRECTORIES
 from cri_runtime.pod.client import Zygote
 from cri_runtime.pod.containers import Containers
 from cri_runtime.pod.execs import Execs
-from cri_runtime.pod.layers import Layers
+from cri_runtime.pod.layers import LayerUsage
 from cri_runtime.pod.records import Records
 from cri_runtime.pod.recovery import recover
 from cri_runtime.pod.resources import update_resources
 from cri_runtime.pod.sandboxes import Sandboxes
 from cri_runtime.pod.stats import Stats
-from cri_runtime.pod.world import World
+from cri_runtime.pod.world import RuntimeState
 from cri_runtime.service.images import IMAGE_SERVICES, add_image_services, open_images
-from cri_runtime.service.measures import Measures
+from cri_runtime.service.measures import RuntimeMetrics
 from cri_runtime.service.pods import PodsService
-from cri_runtime.service.runtime import Parts, RuntimeService
+from cri_runtime.service.runtime import Components, RuntimeService
 from cri_runtime.service.streaming import StreamingServer
 from knarr.files import make_directory
 from knarr.linux.trees import make_top
-from knarr.rpc.measured import measured_server
+from knarr.rpc.measured import metrics_server
 from knarr.rpc.serving import running
 from protos.cri import runtime_pb2_grpc
 from protos.knarr import pods_pb2_grpc
@@ -104,7 +104,7 @@ async def serve(config: Config) -> None:
     start."""
     async with AsyncExitStack() as stack:
         prepare(config)
-        stack.enter_context(sole_owner(config.root))
+        stack.enter_context(lock_root(config.root))
         zygote = Zygote()  # before gRPC starts threads
         zygote.start()
         stack.callback(zygote.close)
@@ -114,13 +114,13 @@ async def serve(config: Config) -> None:
         stack.push_async_callback(network.aclose)
         images = await stack.enter_async_context(open_images(config.root / "images", config.registries))
         images.builder.cache_limit.bytes_max = config.build_cache_max_size
-        runtime = World(config.root, config.state, records, detect(), images.store, network, zygote)
+        runtime = RuntimeState(config.root, config.state, records, detect(), images.store, network, zygote)
         runtime.host_network = config.host_network
         runtime.cdi_directories = [Path(path) for path in config.cdi_spec_dirs.split(",") if path]
         stack.callback(runtime.ancestors.close)
         containers = Containers(runtime)
         sandboxes = Sandboxes(runtime, containers)
-        execs, layers = Execs(runtime), Layers(runtime)
+        execs, layers = Execs(runtime), LayerUsage(runtime)
         stack.callback(execs.close)
         stack.callback(layers.close)
         stack.push_async_callback(_disconnect, runtime)
@@ -136,14 +136,14 @@ async def serve(config: Config) -> None:
             runtime.hooks = plugins = Plugins(runtime, update)
             await stack.enter_async_context(plugins.serving(config.nri_socket))
         stack.push_async_callback(sandboxes.aclose)
-        metrics = Measures()
-        server = measured_server(lambda text: metrics.describe(text, server))
+        metrics = RuntimeMetrics()
+        server = metrics_server(lambda text: metrics.describe(text, server))
         info = {
             **config.describe(),
             "started_at": time.time_ns(),
             "unreadable_records": [*map(str, runtime.unreadable)],
         }
-        parts = Parts(runtime, sandboxes, containers, execs, Stats(runtime, layers), layers, streaming, info)
+        parts = Components(runtime, sandboxes, containers, execs, Stats(runtime, layers), layers, streaming, info)
         activator = _create_activator(runtime, config, stack)
         runtime_pb2_grpc.add_RuntimeServiceServicer_to_server(metrics.timed(RuntimeService(parts)), server)
         pods_pb2_grpc.add_PodsServicer_to_server(PodsService(runtime, sandboxes), server)
@@ -156,16 +156,16 @@ async def serve(config: Config) -> None:
         stack.callback(runtime.events.close)  # otherwise the server would wait for the event streams
         stack.push_async_callback(images.workloads.aclose)  # and for the kubelet's prune stream
         stack.callback(runtime.tasks.create_task(activator.serve(), name="aftercare").cancel)
-        if isinstance(runtime.cgroups, Watched):
+        if isinstance(runtime.cgroups, EmulatedCgroups):
             runtime.tasks.create_task(runtime.cgroups.watch(), name="memory")
         await asyncio.Event().wait()
 
 
-def _create_activator(runtime: World, config: Config, stack: AsyncExitStack) -> Aftercare:
+def _create_activator(runtime: RuntimeState, config: Config, stack: AsyncExitStack) -> EngineActivator:
     """Open the sockets of the container engine, if the flags ask for one. Pods run without it, so a failure is only
     logged."""
     if config.engine_dir is None:
-        return Aftercare(runtime)
+        return EngineActivator(runtime)
     path, listeners = Path(config.listen.removeprefix("unix://")).with_name(engine.SOCKET), []
     try:
         listeners.append(stack.enter_context(sockets.listen(path)))
@@ -173,7 +173,7 @@ def _create_activator(runtime: World, config: Config, stack: AsyncExitStack) -> 
             listeners.append(stack.enter_context(sockets.listen_tcp(config.engine_tcp)))
     except OSError as err:
         log.error("cannot listen for the container engine", extra={"socket": str(path), "cause": str(err)})
-    return Aftercare(runtime, engine.arguments(config.listen, config.engine_dir), listeners)
+    return EngineActivator(runtime, engine.arguments(config.listen, config.engine_dir), listeners)
 
 
 async def _set_up_network(network: Network) -> None:
@@ -184,7 +184,7 @@ async def _set_up_network(network: Network) -> None:
         log.error("pod network is not ready", extra={"cause": str(err)})
 
 
-async def _disconnect(runtime: World) -> None:
+async def _disconnect(runtime: RuntimeState) -> None:
     for sandbox in runtime.sandboxes.values():
         supervisor, sandbox.supervisor = sandbox.supervisor, None
         if supervisor is not None:
@@ -227,7 +227,7 @@ def check_socket_directory(st: os.stat_result, directory: Path) -> None:
 
 
 @contextmanager
-def sole_owner(root: Path) -> Iterator[None]:
+def lock_root(root: Path) -> Iterator[None]:
     """Hold the lock on ``root``, so that only one daemon uses it. Raises OSError if another one has it."""
     fd = os.open(root / "lock", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
     try:

@@ -7,7 +7,7 @@ from typing import Any, TypeVar
 T = TypeVar("T")
 
 
-async def together(*coroutines: Coroutine[Any, Any, None]) -> None:
+async def run_all(*coroutines: Coroutine[Any, Any, None]) -> None:
     """Run the coroutines concurrently, each to completion even if others fail; then raise the first error in
     argument order."""
     for outcome in await asyncio.gather(*coroutines, return_exceptions=True):
@@ -15,7 +15,7 @@ async def together(*coroutines: Coroutine[Any, Any, None]) -> None:
             raise outcome
 
 
-async def to_its_end(work: Coroutine[Any, Any, T]) -> T:
+async def shielded(work: Coroutine[Any, Any, T]) -> T:
     """Await ``work`` to completion. If the caller is cancelled meanwhile, CancelledError is raised only afterwards."""
     task = asyncio.ensure_future(work)
     try:

@@ -14,17 +14,17 @@ from typing import Any
 
 from cri_runtime.build.pod_runner import PodRunner
 from cri_runtime.cgroups import detect
-from cri_runtime.daemon import Config, make_network, prepare, sole_owner
+from cri_runtime.daemon import Config, lock_root, make_network, prepare
 from cri_runtime.images.errors import ImageNotFound
 from cri_runtime.network.node import USER_BRIDGES, remove_user_bridge
 from cri_runtime.network.types import Network
 from cri_runtime.pod.client import Zygote
 from cri_runtime.pod.containers import Containers
-from cri_runtime.pod.extensions import is_started_again
+from cri_runtime.pod.extensions import is_restartable
 from cri_runtime.pod.records import Records
 from cri_runtime.pod.recovery import recover
 from cri_runtime.pod.sandboxes import Sandboxes
-from cri_runtime.pod.world import World
+from cri_runtime.pod.world import RuntimeState
 from knarr.linux.constants import MNT_DETACH
 from knarr.linux.mount import umount2
 from knarr.linux.rights import may_isolate
@@ -55,11 +55,11 @@ async def teardown(config: Config) -> None:
     if not may_isolate():  # the daemon has only served images
         return
     prepare(config)
-    with sole_owner(config.root):
+    with lock_root(config.root):
         network = make_network(config)
         try:
             await network.setup()  # adopts existing parts, so that teardown() removes them
-            await end_pods(config, network)
+            await remove_pods(config, network)
             for point in mounts_below(config.state, config.root):
                 umount2(str(point), MNT_DETACH)
             for directory in list((config.state / USER_BRIDGES).glob("*")):
@@ -70,19 +70,19 @@ async def teardown(config: Config) -> None:
     log.info("torn down", extra={"bridge": config.bridge, "state": str(config.state)})
 
 
-async def end_pods(config: Config, network: Network) -> None:
+async def remove_pods(config: Config, network: Network) -> None:
     """Remove the pods that a daemon left, with their cgroups. Keeps the files of containers that their user may start
     again. Raises OSError, NetworkError."""
     async with AsyncExitStack() as stack:
         records = Records(config.root)
         stack.callback(records.close)
-        runtime = World(config.root, config.state, records, detect(), NoImages(), network, Zygote())
+        runtime = RuntimeState(config.root, config.state, records, detect(), NoImages(), network, Zygote())
         containers = Containers(runtime)
         sandboxes = Sandboxes(runtime, containers)
         await recover(runtime, sandboxes, containers)
         PodRunner.after_recovery(runtime)
         for name, sandbox in list(runtime.sandboxes.items()):
-            await (sandboxes.stop(name) if is_started_again(sandbox.record.message) else sandboxes.remove(name))
+            await (sandboxes.stop(name) if is_restartable(sandbox.record.message) else sandboxes.remove(name))
         runtime.ancestors.discard_strays(())
         runtime.ancestors.sweep()
 
@@ -90,7 +90,7 @@ async def end_pods(config: Config, network: Network) -> None:
 def mounts_below(*roots: Path) -> list[Path]:
     """The mount points inside the directories, deepest first."""
     lines = Path("/proc/self/mountinfo").read_text(errors="surrogateescape").splitlines()
-    points = (Path(_plain(line.split()[4])) for line in lines)
+    points = (Path(_unescape(line.split()[4])) for line in lines)
     inside = [
         point for point in points if any(point != root and point.is_relative_to(root) for root in _resolve_all(roots))
     ]
@@ -101,6 +101,6 @@ def _resolve_all(roots: tuple[Path, ...]) -> Iterator[Path]:
     return (root.resolve() for root in roots)
 
 
-def _plain(text: str) -> str:
+def _unescape(text: str) -> str:
     """Decode a path of mountinfo, which writes blanks and similar characters as octal escapes."""
     return re.sub(r"\\([0-7]{3})", lambda match: chr(int(match[1], 8)), text)

@@ -7,10 +7,19 @@ from control.answers.listing import page_size
 from control.api import errors
 from ctl.connecting.context import Context
 from ctl.errors import CtlError, Failure, explain
-from ctl.objects.learning import Learning
+from ctl.objects.learning import KindDiscovery
 from ctl.parsing import cli
-from ctl.parsing.flags import all_namespaces, dry_run, filenames, output, saving, selectors, validation, warn_ignored
-from knarr.rpc.calls import finish
+from ctl.parsing.flags import (
+    all_namespaces,
+    dry_run,
+    filenames,
+    output,
+    save_config,
+    selectors,
+    validation,
+    warn_ignored,
+)
+from knarr.rpc.calls import run_blocking
 
 __all__ = [
     "all_namespaces",
@@ -18,10 +27,10 @@ __all__ = [
     "dry_run",
     "filenames",
     "for_each",
-    "named_files",
+    "resolve_files",
     "output",
     "run_in_loop",
-    "saving",
+    "save_config",
     "selectors",
     "validation",
 ]
@@ -42,18 +51,18 @@ def cluster_command(
                 page_size.set(context.chunk_size)
             if "kustomization" in values:
                 warn_ignored("without -f", {"--recursive": values["recursive"] and not values["files"]})
-                values["files"] = named_files(values["files"], values.pop("kustomization"))
+                values["files"] = resolve_files(values["files"], values.pop("kustomization"))
 
             async def work(client: Any) -> None:
                 await function(context, client, **values)
 
-            with Learning(context):
+            with KindDiscovery(context):
                 if values.get("local"):
-                    finish(function(context, None, **values))
+                    run_blocking(function(context, None, **values))
                 elif in_loop:
                     run_in_loop(context, work)
                 else:
-                    finish(_with_client(context, True, work))
+                    run_blocking(_with_client(context, True, work))
 
         return cli.Command(function, name, command, **attributes)
 
@@ -90,7 +99,7 @@ async def for_each(objects: Iterable[Any], work: Callable[[Any], Awaitable[None]
         raise Failure(1)
 
 
-def named_files(files: Sequence[str], kustomization: str) -> Sequence[str]:
+def resolve_files(files: Sequence[str], kustomization: str) -> Sequence[str]:
     """The files of ``-f``, or the directory of ``-k`` as a Kustomization. Raises CtlError if both are given."""
     if not kustomization:
         return files

@@ -60,7 +60,7 @@ def unreachable(endpoint: str, details: str | None) -> str:
     )
 
 
-class WordedErrors:
+class RpcErrorTranslator:
     """Context manager that converts gRPC errors into CtlError: with the remedy if the runtime is unreachable, or else
     with the runtime's message."""
 
@@ -139,9 +139,9 @@ def _from_old_code(err: BaseException) -> str | None:
     """An error that looks like a bug may come from generated code that is older than the rest."""
     if not isinstance(err, Exception):
         return None
-    from knarr.ours import stale
+    from knarr.ours import stale_code_error
 
-    explanation = stale()
+    explanation = stale_code_error()
     return f"error: {explanation} ({type(err).__name__}: {err})" if explanation else None
 
 
@@ -160,9 +160,9 @@ def _from_server(err: BaseException) -> str | None:
     if _is(err, "control.client.http.login", "LoginFailed"):
         return f"error: {err}"
     if isinstance(err, errors.ApiError):
-        from control.answers.wording import refusal
+        from control.answers.wording import format_api_error
 
-        return refusal(err)
+        return format_api_error(err)
     return None
 
 

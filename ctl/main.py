@@ -11,7 +11,7 @@ import sys
 
 from ctl.connecting.context import Context
 from ctl.parsing.cli import Group, Ignored, at_least, echo, option
-from ctl.parsing.words import HelpWanted, UsageError, read
+from ctl.parsing.words import HelpRequested, UsageError, read
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -161,30 +161,30 @@ ROOT = Group(
 def run(words: Sequence[str]) -> Any:
     """Run a command line and return the result of its command. Raises every error."""
     if "_CTL_COMPLETE" in os.environ:
-        from ctl.completion.stored import answer
+        from ctl.completion.stored import complete_legacy
 
-        return echo(answer(ROOT, SECTIONS), nl=False)
+        return echo(complete_legacy(ROOT, SECTIONS), nl=False)
     try:
         command, context, values = read(ROOT, words, Context)
         return command.run(context, **values)
-    except HelpWanted as request:
+    except HelpRequested as request:
         echo(help_of(request.path))
         return None
     except UsageError:
         if words[0].startswith("-") or ROOT.find(words[0]):
             raise
-        from ctl.plugins import become, plugin_of
+        from ctl.plugins import exec_plugin, find_plugin
 
-        if not (plugin := plugin_of(words)):
+        if not (plugin := find_plugin(words)):
             raise
-        return become(plugin)
+        return exec_plugin(plugin)
 
 
 def help_of(path: Sequence[str]) -> str:
     """The help page of the command that ``path`` leads to."""
-    from ctl.parsing.helptext import page_of
+    from ctl.parsing.helptext import help_page
 
-    return page_of(ROOT, path, SECTIONS)
+    return help_page(ROOT, path, SECTIONS)
 
 
 def main() -> None:

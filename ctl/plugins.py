@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 PREFIX = "kubectl-"
 
 
-def plugin_of(words: Sequence[str]) -> list[str]:
+def find_plugin(words: Sequence[str]) -> list[str]:
     """The command line of the plugin that the first words name, the longest name first; empty if there is none."""
     from shutil import which
 
@@ -32,7 +32,7 @@ def plugin_of(words: Sequence[str]) -> list[str]:
     return []
 
 
-def become(command: Sequence[str]) -> None:
+def exec_plugin(command: Sequence[str]) -> None:
     """Replace this process with a plugin. Its kubectl uses ctl's cluster, unless $KUBECONFIG is set."""
     kubeconfig = os.fspath(Context(state_dir=os.environ.get("KNARR_STATE_DIR")).layout.kubeconfig)
     environment = {"KUBECONFIG": kubeconfig} if os.access(kubeconfig, os.R_OK) else {}

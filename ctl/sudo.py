@@ -10,7 +10,7 @@ if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
 SHELLS = ("sh", "bash", "dash", "zsh", "fish", "ksh", "su")
-KEPT = ("KNARR_STATE_DIR", "CONTAINER_RUNTIME_ENDPOINT")
+PRESERVED_VARIABLES = ("KNARR_STATE_DIR", "CONTAINER_RUNTIME_ENDPOINT")
 """Variables that change what a command means, and that sudo does not pass on by itself."""
 
 
@@ -33,7 +33,7 @@ def with_sudo(words: Sequence[str]) -> str:
     program = [shutil.which(sys.argv[0]) or sys.argv[0]]
     if program[0].endswith("__main__.py") or not os.access(program[0], os.X_OK):
         program = [sys.executable, "-m", "ctl"]
-    variables = [f"{name}={os.environ[name]}" for name in KEPT if os.environ.get(name)]
+    variables = [f"{name}={os.environ[name]}" for name in PRESERVED_VARIABLES if os.environ.get(name)]
     return shlex.join(["sudo", *variables, str(Path(program[0]).absolute()), *program[1:], *words])
 
 

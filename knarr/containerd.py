@@ -10,8 +10,8 @@ from collections.abc import Collection, Mapping
 from pathlib import Path
 from typing import IO, Any
 
-PLUGINS = Path("/opt/cni/bin")
-CONFIGURATIONS = Path("/etc/cni/net.d")
+CNI_BIN_DIR = Path("/opt/cni/bin")
+CNI_CONF_DIR = Path("/etc/cni/net.d")
 NETWORK = "10-knarr.conflist"
 """The CNI configuration file that a node writes if containerd has no pod network."""
 NAMESPACE = "k8s.io"
@@ -27,22 +27,22 @@ def settings_of(info: Mapping[str, str]) -> dict[str, Any]:
     return config if isinstance(config, dict) else {}
 
 
-def configurations_of(info: Mapping[str, str]) -> Path | None:
+def cni_conf_dir(info: Mapping[str, str]) -> Path | None:
     """Return the CNI configuration directory; None if containerd generates the configuration from a template."""
     cni = settings_of(info).get("cni") or {}
-    return None if cni.get("confTemplate") else Path(cni.get("confDir") or CONFIGURATIONS)
+    return None if cni.get("confTemplate") else Path(cni.get("confDir") or CNI_CONF_DIR)
 
 
 def missing_plugins(info: Mapping[str, str], required: Collection[str]) -> tuple[Path, list[str]]:
     """Return the CNI plugin directory, and the plugins in ``required`` that are missing."""
     cni = settings_of(info).get("cni") or {}
-    directories = [Path(path) for path in cni.get("binDirs") or [cni.get("binDir") or PLUGINS]]
+    directories = [Path(path) for path in cni.get("binDirs") or [cni.get("binDir") or CNI_BIN_DIR]]
     return directories[0], [
         name for name in required if not any((directory / name).exists() for directory in directories)
     ]
 
 
-def wants_systemd(info: Mapping[str, str]) -> bool:
+def uses_systemd_cgroups(info: Mapping[str, str]) -> bool:
     """Whether containerd uses the systemd cgroup driver. Before version 2.0, CRI does not report this."""
     containerd = settings_of(info).get("containerd") or {}
     runtime = (containerd.get("runtimes") or {}).get(containerd.get("defaultRuntimeName")) or {}

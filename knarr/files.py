@@ -7,7 +7,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import BinaryIO
 
-DRAFT_SUFFIX, SHARED_DRAFT_PREFIX = ".new", ".new-"
+TEMP_SUFFIX, SHARED_TEMP_PREFIX = ".new", ".new-"
 
 
 @contextmanager
@@ -18,7 +18,7 @@ def replacing(path: Path, mode: int = 0o666, *, durable: bool = True, shared: bo
     Disable it only for a file that is irrelevant after a reboot, and whose readers tolerate an empty or truncated file.
     With ``shared``, other processes may write to the directory, so the temporary file gets a hidden, random name.
     """
-    temp_path = path.with_name(SHARED_DRAFT_PREFIX + os.urandom(8).hex()) if shared else path.with_suffix(DRAFT_SUFFIX)
+    temp_path = path.with_name(SHARED_TEMP_PREFIX + os.urandom(8).hex()) if shared else path.with_suffix(TEMP_SUFFIX)
     fd = os.open(temp_path, os.O_WRONLY | os.O_CREAT | os.O_NOFOLLOW | (os.O_EXCL if shared else os.O_TRUNC), mode)
     try:
         with os.fdopen(fd, "wb") as file:

@@ -33,7 +33,7 @@ def main(modules: Sequence[str]) -> list[str]:
     connection = socket.socket(fileno=os.dup(0))
     for module in modules:
         importlib.import_module(module)
-    files = _files()
+    files = _module_mtimes()
     _set_cmdline(sys.orig_argv[:4])
     gc.collect()
     gc.freeze()  # later collections would write to shared memory
@@ -60,7 +60,7 @@ def main(modules: Sequence[str]) -> list[str]:
     os._exit(0)
 
 
-def _files() -> list[tuple[bytes, int]]:
+def _module_mtimes() -> list[tuple[bytes, int]]:
     """Return the files of all imported modules with their modification times.
 
     The names are copies. Accessing the modules before each fork would update their reference counts and so unshare

@@ -14,17 +14,17 @@ HOME = os.path.dirname(os.path.dirname(os.path.realpath(__file__)))  # noqa: PTH
 """The directory that contains all our packages."""
 
 
-def foreign(names: Iterable[str] = NAMES) -> dict[str, str]:
+def find_shadowed(names: Iterable[str] = NAMES) -> dict[str, str]:
     """Return those of ``names`` that Python resolves to a package outside HOME, each with that package's location."""
     locations = {name: _locate(name) for name in names}
     return {name: location for name, location in locations.items() if location and not _is_in_install_dir(location)}
 
 
-def sentence(places: dict[str, str], directory: str, python_path: str) -> str:
+def format_error(places: dict[str, str], directory: str, python_path: str) -> str:
     """Return the error message: what is wrong and how to fix it. Empty when ``places`` is empty. Pure.
 
     Args:
-        places: the result of :func:`foreign`.
+        places: the result of :func:`find_shadowed`.
         directory: the working directory.
         python_path: the value of PYTHONPATH.
     """
@@ -41,18 +41,18 @@ def sentence(places: dict[str, str], directory: str, python_path: str) -> str:
     return ""
 
 
-def complaint(names: Iterable[str] = NAMES) -> str:
+def shadowing_error(names: Iterable[str] = NAMES) -> str:
     """Return the error message for this process, which imports ``names``; empty if none of them is shadowed."""
-    return sentence(foreign(names), os.getcwd(), os.environ.get("PYTHONPATH", ""))  # noqa: PTH109
+    return format_error(find_shadowed(names), os.getcwd(), os.environ.get("PYTHONPATH", ""))  # noqa: PTH109
 
 
 def check(*names: str) -> None:
     """Exit with the error message if Python would import a foreign package for one of ``names``."""
-    if text := complaint(names):
+    if text := shadowing_error(names):
         sys.exit(f"error: {text}")
 
 
-def shared() -> dict[str, str]:
+def find_shared_directories() -> dict[str, str]:
     """Return our packages into whose directories another distribution has installed files, each with that
     distribution's name. Slow: it reads the metadata of all installed distributions."""
     from importlib import metadata
@@ -69,15 +69,15 @@ def shared() -> dict[str, str]:
 
 def explanation() -> str:
     """Explain why a knarr module cannot be imported. Empty if no other package is the cause."""
-    if text := complaint():
+    if text := shadowing_error():
         return text
-    for name, distribution in shared().items():
+    for name, distribution in find_shared_directories().items():
         remedy = f"run '{sys.executable} -m pip uninstall {distribution}', then install knarr again"
         return f"the package {distribution} has installed files into knarr's directory '{name}': {remedy}"
     return ""
 
 
-def stale(home: str = HOME) -> str:
+def stale_code_error(home: str = HOME) -> str:
     """Return an error message if a checkout's generated code is out of date; otherwise an empty string."""
     generated, sources = os.path.join(home, "protos", "fields.tsv"), []  # noqa: PTH118
     if os.path.exists(os.path.join(home, "pyproject.toml")):  # noqa: PTH110, PTH118 - only in a checkout

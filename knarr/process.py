@@ -16,7 +16,7 @@ from collections.abc import Coroutine, Iterable
 from pathlib import Path
 from typing import Any
 
-from knarr.redaction import redacted
+from knarr.redaction import redact
 
 log = logging.getLogger("knarr")
 
@@ -26,7 +26,7 @@ DRAIN_S = 5.0
 OPEN_FILES = 1 << 20
 """The limit on open files that Docker's packages give to the daemon and so to its containers."""
 
-OUR_LOGGERS = ("knarr", "protos", "raftstore", "control", "cri_runtime", "proxy", "ctl", "__main__")
+PACKAGE_LOGGERS = ("knarr", "protos", "raftstore", "control", "cri_runtime", "proxy", "ctl", "__main__")
 
 
 def boot_id() -> str:
@@ -70,7 +70,7 @@ def configure_logging(component: str, log_format: str = "text", level: str = "in
     handler.setFormatter(JSONFormatter(component) if log_format == "json" else TextFormatter())
     own_level = logging.getLevelNamesMapping()[level.upper()]
     logging.basicConfig(level=max(own_level, logging.WARNING), handlers=[handler], force=True)
-    for package in OUR_LOGGERS:
+    for package in PACKAGE_LOGGERS:
         logging.getLogger(package).setLevel(own_level)
 
 
@@ -88,11 +88,11 @@ class TextFormatter(logging.Formatter):
         """See the class."""
         stamp = time.strftime("%Y-%m-%dT%H:%M:%S", time.gmtime(record.created))
         line = f"{stamp}.{int(record.msecs):03d}Z {record.levelname} {record.name} {record.getMessage()}"
-        line += "".join(f" {key}={_plain(value)}" for key, value in _fields(record).items())
-        return redacted(f"{line}\n{self.formatException(record.exc_info)}" if record.exc_info else line)
+        line += "".join(f" {key}={_quote_if_needed(value)}" for key, value in _fields(record).items())
+        return redact(f"{line}\n{self.formatException(record.exc_info)}" if record.exc_info else line)
 
 
-def _plain(value: Any) -> str:
+def _quote_if_needed(value: Any) -> str:
     text = str(value)
     return json.dumps(text) if not text or any(c.isspace() or c in '"=' for c in text) else text
 
@@ -116,7 +116,7 @@ class JSONFormatter(logging.Formatter):
         }
         if record.exc_info:
             event["exception"] = self.formatException(record.exc_info)
-        return redacted(json.dumps(event, default=str))
+        return redact(json.dumps(event, default=str))
 
 
 def raise_open_file_limit() -> int:

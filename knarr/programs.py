@@ -14,7 +14,7 @@ from typing import IO, Any
 
 from knarr.linux import compat
 
-Done = subprocess.CompletedProcess[bytes]
+CompletedProcess = subprocess.CompletedProcess[bytes]
 Process = subprocess.Popen[bytes]
 
 
@@ -23,23 +23,27 @@ def start(command: Sequence[str | os.PathLike[str]], **options: Any) -> Process:
     return subprocess.Popen(command, **options)
 
 
-async def run(command: Sequence[str | os.PathLike[str]], stdin: bytes = b"", **options: Any) -> Done:
+async def run(command: Sequence[str | os.PathLike[str]], stdin: bytes = b"", **options: Any) -> CompletedProcess:
     """Run a program to completion; return its exit code, stdout and stderr.
 
     ``options`` as for :func:`start`. Cancelling kills the program and everything it started. Raises OSError.
     """
-    with _memory(stdin) as stdin_file, _memory() as out, _memory() as err:  # files, unlike pipes, need no reader
+    with (
+        _memory_file(stdin) as stdin_file,
+        _memory_file() as out,
+        _memory_file() as err,
+    ):  # files, unlike pipes, need no reader
         process = start(command, stdin=stdin_file, stdout=out, stderr=err, start_new_session=True, **options)
         try:
-            code = await ended(process)
+            code = await wait_for_exit(process)
         except BaseException:
             os.killpg(process.pid, signal.SIGKILL)
             process.wait()
             raise
-        return Done(command, code, _read(out), _read(err))
+        return CompletedProcess(command, code, _read(out), _read(err))
 
 
-async def ended(process: Process) -> int:
+async def wait_for_exit(process: Process) -> int:
     """Wait for a process to exit; return its exit code, or the negated number of the signal that terminated it.
 
     Cancelling leaves the process running."""
@@ -68,7 +72,7 @@ def _set_ready(ready: "asyncio.Future[None]") -> None:
         ready.set_result(None)
 
 
-def _memory(content: bytes = b"") -> IO[bytes]:
+def _memory_file(content: bytes = b"") -> IO[bytes]:
     file = open(compat.memfd_create("program"), "w+b", buffering=0)  # noqa: PTH123, SIM115
     file.write(content)
     file.seek(0)

@@ -31,7 +31,7 @@ _PATTERNS = (
 _SUSPECT = re.compile(r"(?i)://|=|authorization|bearer|eyJ")
 
 
-def redacted(text: str) -> str:
+def redact(text: str) -> str:
     """Return ``text`` with every secret that has a recognizable form replaced by ``HIDDEN``."""
     if not _SUSPECT.search(text):
         return text

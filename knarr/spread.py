@@ -8,7 +8,7 @@ from __future__ import annotations
 import os
 
 from knarr.rpc.calls import CallFailed, Service
-from knarr.rpc.plain import contract
+from knarr.rpc.plain import load_protos
 from protos.knarr import images_plain_pb2
 
 TYPE_CHECKING = False
@@ -18,11 +18,11 @@ if TYPE_CHECKING:
     from typing import IO, Any
 
 CHUNK_BYTES = 1 << 20
-IMAGES: Any = contract(images_plain_pb2)
+IMAGES: Any = load_protos(images_plain_pb2)
 """The plain messages of ``knarr.images.v1``."""
 
 
-def neighbours(state_dir: Path | str, run_dir: Path | str) -> list[str]:
+def replica_endpoints(state_dir: Path | str, run_dir: Path | str) -> list[str]:
     """The endpoints of the runtimes that get the first node's images.
 
     They are those of the other nodes (``ctl.local.state.nodes``), and the node's own if the cluster uses containerd.
@@ -34,12 +34,12 @@ def neighbours(state_dir: Path | str, run_dir: Path | str) -> list[str]:
     return [f"unix://{socket}" for socket in sockets]
 
 
-def is_ours(endpoint: str) -> bool:
+def is_knarr_runtime(endpoint: str) -> bool:
     """Whether a runtime is knarr's, judging by the name of its socket."""
     return endpoint.endswith("/cri.sock")
 
 
-async def spread(endpoint: str, others: Sequence[str], names: Sequence[str]) -> None:
+async def replicate_images(endpoint: str, others: Sequence[str], names: Sequence[str]) -> None:
     """Copy images from the runtime at ``endpoint`` to ``others``.
 
     Raises CallFailed if they cannot be read, and OSError if one of ``others`` fails to load them.
@@ -64,7 +64,7 @@ async def spread(endpoint: str, others: Sequence[str], names: Sequence[str]) -> 
 
 
 async def _load(endpoint: str, archive: IO[bytes]) -> None:
-    if not is_ours(endpoint):
+    if not is_knarr_runtime(endpoint):
         from knarr import containerd
 
         containerd.load(endpoint, archive)

@@ -28,7 +28,7 @@ def reason(err: Exception) -> str:
 def decode_text(data: bytes) -> str:
     """Return the text of a file with ``\\n`` line endings. Raises NotUnicode, a ValueError."""
     try:
-        return _lines(_decode(data))
+        return _normalize_newlines(_decode(data))
     except UnicodeDecodeError as err:
         raise NotUnicode(err.encoding, data, err.start, err.end, err.reason) from err
 
@@ -42,5 +42,5 @@ def _decode(data: bytes) -> str:
     return data.decode()
 
 
-def _lines(text: str) -> str:
+def _normalize_newlines(text: str) -> str:
     return text.replace("\r\n", "\n").replace("\r", "\n")

@@ -15,7 +15,7 @@ from knarr.linux.firewall.kernel import DEVICES, ROUTES
 
 log = logging.getLogger(__name__)
 
-EVERYBODY = b"\xff" * 6
+BROADCAST = b"\xff" * 6
 ETH_P_ARP, ETH_P_IP, ETHERNET, REQUEST, REPLY = 0x0806, 0x0800, 1, 1, 2
 PACKET = struct.Struct("!HHBBH6s4s6s4s")
 """Address types and lengths, operation, the sender's hardware and IP addresses, and those of the target."""
@@ -44,7 +44,7 @@ def announce(address: str) -> None:
             _send(device, operation, address)
 
 
-async def answer(is_here: Callable[[str, bytes], bool]) -> None:
+async def respond(is_here: Callable[[str, bytes], bool]) -> None:
     """Respond to the requests that the kernel ignores, until cancelled.
 
     ``is_here`` gets the target address of each request, and the sender's hardware address if it was a broadcast.
@@ -87,6 +87,6 @@ def _send(device: str, operation: int, address: str, target: tuple[bytes, bytes]
             link.bind((device, ETH_P_ARP))
             sender = link.getsockname()[4], socket.inet_aton(address)
             packet = PACKET.pack(ETHERNET, ETH_P_IP, 6, 4, operation, *sender, *(target or sender))
-            link.sendto(packet, (device, ETH_P_ARP, 0, 0, target[0] if target else EVERYBODY))
+            link.sendto(packet, (device, ETH_P_ARP, 0, 0, target[0] if target else BROADCAST))
     except OSError as err:
         log.info("cannot announce an address", extra={"address": address, "device": device, "cause": str(err)})

@@ -122,7 +122,7 @@ class DataPlane:
         entries = list(self._entries.values())
         report = await self.workers.report()
         counts = await asyncio.to_thread(self.kernel_counts)
-        states = [_with(counts, _status(entry, report.get(str(entry.key)))) for entry in entries]
+        states = [_add_kernel_counts(counts, _status(entry, report.get(str(entry.key)))) for entry in entries]
         return sorted(states, key=lambda s: (s.listener.namespace, s.listener.service, s.listener.endpoint))
 
     def _add(self, entries: dict[tuple[str, str, int], Entry], listener: Listener) -> None:
@@ -258,7 +258,7 @@ def host_port(address: str, port: int) -> str:
     return f"[{address}]:{port}" if ":" in address else f"{address}:{port}"
 
 
-def _with(counts: Counts, status: ListenerStatus) -> ListenerStatus:
+def _add_kernel_counts(counts: Counts, status: ListenerStatus) -> ListenerStatus:
     """Add the kernel's connections."""
     listener = status.listener
     if not listener.by_kernel:

@@ -19,7 +19,7 @@ from proxy.services import ANY_IPV4, Listener
 
 log = logging.getLogger(__name__)
 
-Abilities = Mapping[str, Callable[[Any], bool]]
+Capabilities = Mapping[str, Callable[[Any], bool]]
 """The fields of a listener that the kernel supports, each with a test of the value. Others must have their default."""
 
 
@@ -27,7 +27,7 @@ def _any_value(_value: object) -> bool:
     return True
 
 
-KERNEL_CAN_FOR_PODS: Abilities = {
+KERNEL_POD_CAPABILITIES: Capabilities = {
     **dict.fromkeys(("namespace", "service", "port_name", "port", "role"), _any_value),
     "protocol": lambda protocol: protocol in ("TCP", "UDP"),
     "address": lambda address: ":" not in address and address != ANY_IPV4,
@@ -35,19 +35,19 @@ KERNEL_CAN_FOR_PODS: Abilities = {
     # The packet filter enforces network policies, but it cannot choose the backend that is open to a client.
     "backends": lambda backends: len({backend.closed_to for backend in backends}) == 1,
 }
-KERNEL_CAN_FOR_OUTSIDE: Abilities = {
-    **KERNEL_CAN_FOR_PODS,
+KERNEL_EXTERNAL_CAPABILITIES: Capabilities = {
+    **KERNEL_POD_CAPABILITIES,
     **dict.fromkeys(("from_outside", "backends", "affinity_s", "sources"), _any_value),
     "address": lambda address: ":" not in address,
     # Only the kernel keeps the client's address. That matters more than least-connections, which becomes round-robin.
     "policy": lambda policy: policy in (Policy.ROUND_ROBIN, Policy.RANDOM, Policy.LEAST_CONNECTIONS),
 }
-KERNEL_CAN_OF_BACKENDS = frozenset({"address", "port", "pod", "node", "closed_to"})
+KERNEL_BACKEND_FIELDS = frozenset({"address", "port", "pod", "node", "closed_to"})
 
 
-def kernel_can(listener: Listener, pods: Ranges) -> bool:
+def kernel_supports(listener: Listener, pods: Ranges) -> bool:
     """Whether the kernel can execute this listener. ``pods``: the ranges of all pods of the cluster. Pure."""
-    capabilities = KERNEL_CAN_FOR_OUTSIDE if listener.from_outside else KERNEL_CAN_FOR_PODS
+    capabilities = KERNEL_EXTERNAL_CAPABILITIES if listener.from_outside else KERNEL_POD_CAPABILITIES
     for field in fields(listener):
         value = getattr(listener, field.name)
         if not (capabilities[field.name](value) if field.name in capabilities else value == field.default):
@@ -61,7 +61,7 @@ def kernel_can(listener: Listener, pods: Ranges) -> bool:
 
 def _is_supported(backend: Backend) -> bool:
     defaults = backend._field_defaults
-    return all(getattr(backend, name) == defaults.get(name) for name in {*backend._fields} - KERNEL_CAN_OF_BACKENDS)
+    return all(getattr(backend, name) == defaults.get(name) for name in {*backend._fields} - KERNEL_BACKEND_FIELDS)
 
 
 class Executor(Protocol):
@@ -98,7 +98,7 @@ class Executors:
         is_allowed = listener.from_outside or (self.kernel.serves_pods and bool(self.kernel.clients))
         return (
             is_allowed
-            and kernel_can(listener, self._pods)
+            and kernel_supports(listener, self._pods)
             and self._owners.setdefault((listener.from_outside, listener.endpoint), service) == service
         )
 

@@ -38,7 +38,10 @@ def table_of(services: Sequence[str], kind: str) -> str:
 def replace_table(name: str) -> list[Request]:
     """Return the transaction that creates or replaces the table."""
     fresh = [nft.add_table(name), nft.delete_table(name), nft.add_table(name)]
-    rules = [[*nft.match_underway(), nft.verdict(nft.ACCEPT)], [*nft.match_socket_mark(marks.MARK), *marks.set_mark()]]
+    rules = [
+        [*nft.match_established(), nft.verdict(nft.ACCEPT)],
+        [*nft.match_socket_mark(marks.MARK), *marks.set_mark()],
+    ]
     chain = [
         nft.add_base_chain(name, "entered", "filter", nft.INPUT, marks.BEFORE),
         *(nft.add_rule(name, "entered", *rule) for rule in rules),
@@ -110,8 +113,8 @@ class ServiceFilter:
         existing = {table.name for table in ruleset.tables(self._socket.request(nft.dump(nft.GETTABLE)))}
         if self._table not in existing:
             self._socket.request(*replace_table(self._table))
-        services = [network.partition("/")[0] for network in self._services] or [packets.WORLD]
+        services = [network.partition("/")[0] for network in self._services] or [packets.EXTERNAL]
         bridges, uplink = kernel.pod_bridges(), kernel.uplink()
-        samples = (packets.of_services(bridge, POD, address, uplink) for bridge in bridges for address in services)
+        samples = (packets.service_packets(bridge, POD, address, uplink) for bridge in bridges for address in services)
         self._firewall.open([packet for group in samples for packet in group])
         return existing

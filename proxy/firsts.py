@@ -25,7 +25,7 @@ QUEUE_MAX = 100
 PAUSE_S = 0.2
 """The delay between two events, in seconds. If many pods start at once, most get none: they are not traced singly."""
 
-LATER_S = 1.0
+LOOKUP_RETRY_S = 1.0
 """The delay before an unknown address is looked up again, in seconds."""
 
 
@@ -55,7 +55,7 @@ class FirstConnections:
         )
         pod = next((target for target in targets if target.kind == "Pod" and target.uid), None)
         if pod is None and not time_s:  # the backend is known from Endpoints, which may come before the slices
-            asyncio.get_running_loop().call_later(LATER_S, self.note, address, time.time())
+            asyncio.get_running_loop().call_later(LOOKUP_RETRY_S, self.note, address, time.time())
         if pod is None or pod.uid in self._old or pod.uid in self._reported or len(self._queue) >= QUEUE_MAX:
             return
         self._reported[pod.uid] = None

@@ -15,7 +15,7 @@ from proxy.tcp import listen
 log = logging.getLogger(__name__)
 
 TIMEOUT_S = 5.0
-EVERYWHERE = "0.0.0.0"
+ANY_ADDRESS = "0.0.0.0"
 
 
 @dataclass
@@ -55,9 +55,9 @@ class HealthPorts:
                 writer.close()
 
         try:
-            server = await asyncio.start_server(answer, sock=listen(EVERYWHERE, number))
+            server = await asyncio.start_server(answer, sock=listen(ANY_ADDRESS, number))
         except OSError as err:
-            cause = f"cannot listen on {host_port(EVERYWHERE, number)}: {err.strerror}"
+            cause = f"cannot listen on {host_port(ANY_ADDRESS, number)}: {err.strerror}"
             log.warning("load balancers cannot check a service", extra={"service": service, "cause": cause})
             return
         async with server:

@@ -11,14 +11,14 @@ ICMP_HEADER_BYTES = 8
 
 
 @dataclass(frozen=True)
-class First:
+class FirstConnection:
     """A pod has accepted its first connection."""
 
     pod: IPv4Address
 
 
 @dataclass(frozen=True)
-class Silence:
+class NoResponse:
     """A pod did not respond to this client, or its port is closed. ``protocol`` is the number of the IP protocol.
     ``server`` is the service or, if ``is_translated``, the pod."""
 
@@ -28,17 +28,17 @@ class Silence:
     is_translated: bool = False
 
 
-def read(packet: bytes) -> First | Silence | None:
+def parse_packet(packet: bytes) -> FirstConnection | NoResponse | None:
     """Return the event that a logged packet indicates. The packet begins with its IP header."""
     if len(packet) < 20 or packet[0] >> 4 != 4:
         return None
     protocol, source, content = packet[9], IPv4Address(packet[12:16]), packet[(packet[0] & 0xF) * 4 :]
     if protocol == ICMP:  # it contains the beginning of the packet that caused it
-        original = read(content[ICMP_HEADER_BYTES:])
-        return replace(original, is_translated=True) if isinstance(original, Silence) else None
+        original = parse_packet(content[ICMP_HEADER_BYTES:])
+        return replace(original, is_translated=True) if isinstance(original, NoResponse) else None
     if len(content) < 8:
         return None
     if protocol == TCP and len(content) > 13 and content[13] & TCP_ACK:
-        return First(source)
+        return FirstConnection(source)
     client, server = (source, int.from_bytes(content[:2])), (IPv4Address(packet[16:20]), int.from_bytes(content[2:4]))
-    return Silence(protocol, client, server)
+    return NoResponse(protocol, client, server)

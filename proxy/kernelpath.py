@@ -68,12 +68,12 @@ from knarr.linux import nft
 from knarr.linux.netlink import Request
 from knarr.linux.rights import RIGHTS
 from proxy.balancer import Backend, Policy
-from proxy.lan import machine_for
+from proxy.lan import owner_of
 from proxy.policy import ranges
 from proxy.policy.ruleset import ACCEPT, ADDRESS, ANY, DROP, NODEPORT, PROTOCOLS
 from proxy.services import Listener
 
-BEFORE_OTHERS = 5
+PRIORITY_OFFSET = 5
 """How far before the usual priority these chains run: Docker's and the host ports' rules also match local addresses."""
 
 DSTNAT, SRCNAT = -100, 100
@@ -107,7 +107,7 @@ them are open. All are numbers."""
 
 
 @dataclass(frozen=True)
-class Part:
+class ListenerRules:
     """One listener in the table: a chain with the number ``number``, and its elements in sets and maps."""
 
     listener: Listener
@@ -149,7 +149,7 @@ class Part:
         if listener.affinity_s:
             turn = [nft.load_ipv4("source", nft.R2), nft.hash_of(nft.R2, 4, SLOTS, nft.R2)]
         else:
-            turn = [nft.choose(len(listener.backends), nft.R2, listener.policy is Policy.RANDOM)]
+            turn = [nft.numgen(len(listener.backends), nft.R2, listener.policy is Policy.RANDOM)]
         turn.append(nft.load(struct.pack("=I", self.number), nft.R3))
         translate = [nft.lookup(self.map, NUMBERS[self.map], nft.R2, nft.R4), nft.dnat(nft.R4, nft.R5)]
         if not listener.from_outside:
@@ -179,12 +179,12 @@ class Part:
         backends = self.listener.backends
         if self.listener.affinity_s and backends:
             by_name = {f"{backend.address}:{backend.port}": backend for backend in backends}
-            return [by_name[machine_for(str(slot), by_name)] for slot in range(SLOTS)]
+            return [by_name[owner_of(str(slot), by_name)] for slot in range(SLOTS)]
         first = self.number % (len(backends) or 1)
         return [*backends[first:], *backends[:first]]
 
 
-def add(table: str, parts: Sequence[Part], fresh: Iterable[str]) -> Iterator[Request]:
+def add(table: str, parts: Sequence[ListenerRules], fresh: Iterable[str]) -> Iterator[Request]:
     """Create these parts. ``fresh``: the addresses of backends that are new."""
     for name, elements in _by_set(element for part in parts for element in part.elements()):
         yield from nft.add_values(table, name, elements)
@@ -196,7 +196,7 @@ def add(table: str, parts: Sequence[Part], fresh: Iterable[str]) -> Iterator[Req
         yield from nft.add_verdicts(table, name, chains)
 
 
-def remove(table: str, parts: Sequence[Part]) -> Iterator[Request]:
+def remove(table: str, parts: Sequence[ListenerRules]) -> Iterator[Request]:
     """Remove these parts."""
     for name, keys in _by_set(element for part in parts for element in ((*part.entry, b""), *part.elements())):
         yield from nft.delete_values(table, name, keys)
@@ -210,7 +210,7 @@ def _by_set(elements: Iterable[tuple[str, bytes, Any]]) -> Iterable[tuple[str, d
     return sets.items()
 
 
-def counted(key: bytes) -> tuple[tuple[int, int, int], tuple[int, int]]:
+def decode_count_key(key: bytes) -> tuple[tuple[int, int, int], tuple[int, int]]:
     """Decode a key of the set ``counts``: protocol, address and port of the listener; address and port of the pod."""
     address, protocol, port, pod, pod_port = (key[at : at + 4] for at in range(0, 20, 4))
     destination = protocol[0], int.from_bytes(address), int.from_bytes(port[:2])
@@ -259,12 +259,12 @@ def create(
 def _chains_for_pods(table: str, clients: Sequence[str], sees_bridges: bool) -> list[Request]:
     """Count the connections of pods, and skip backends that fail."""
     first, log = nft.R0, nft.log_packet(log_group(table))
-    matches_listener = [*nft.load_asked(first), _is_in(LISTENERS, first)]
+    matches_listener = [*nft.load_original_destination(first), _is_in(LISTENERS, first)]
     to_client = [nft.load_ipv4("destination", first), _is_in(CLIENTS, first)]
     from_client = [nft.load_ipv4("source", first), _is_in(CLIENTS, first), nft.load_source_port(nft.R1)]
-    refused = nft.remember(REFUSED, NUMBERS[REFUSED], first, REFUSED_S)
+    refused = nft.update_set(REFUSED, NUMBERS[REFUSED], first, REFUSED_S)
     # In a user namespace no rule may change a packet. The reset is dropped, and the client retries after a second.
-    spoil = [DROP] if RIGHTS.is_confined else nft.spoil_acknowledgement()
+    spoil = [DROP] if RIGHTS.is_confined else nft.zero_tcp_ack()
     invalid = [*nft.match_invalid(), *nft.match_ipv4()]
     return [
         *_base_chain(
@@ -282,7 +282,7 @@ def _chains_for_pods(table: str, clients: Sequence[str], sees_bridges: bool) -> 
         *_base_chain(
             table,
             "repeated",
-            ("filter", nft.PRE_ROUTING, DSTNAT - BEFORE_OTHERS),
+            ("filter", nft.PRE_ROUTING, DSTNAT - PRIORITY_OFFSET),
             [*invalid, *from_client, *DESTINATION, _is_in(LISTENERS, first), DROP],
             [
                 *(*nft.match_new(), *nft.match_flags(nft.TCP_SYN | nft.TCP_ACK, nft.TCP_SYN), *nft.match_dnatted()),
@@ -313,8 +313,8 @@ def _sets(table: str, clients: Sequence[str], near: Sequence[str]) -> Iterator[R
 def _served(clients: Iterable[str], sees_bridges: bool) -> Iterator[list[bytes]]:
     """Count the connection, and choose its source address."""
     pod = [nft.load_ipv4("destination", nft.R3), nft.load_port(nft.R4)]
-    counted = nft.remember(COUNTS, NUMBERS[COUNTS], nft.R0, COUNTED_S, is_counted=True)
-    yield [*nft.load_asked(nft.R0), *pod, counted]
+    counted = nft.update_set(COUNTS, NUMBERS[COUNTS], nft.R0, COUNTED_S, is_counted=True)
+    yield [*nft.load_original_destination(nft.R0), *pod, counted]
     for cidr in () if sees_bridges else clients:
         yield [*_match_network("source", cidr), *_match_network("destination", cidr), nft.masquerade()]
     yield nft.keep_source()
@@ -322,7 +322,7 @@ def _served(clients: Iterable[str], sees_bridges: bool) -> Iterator[list[bytes]]
 
 def _base_chain(table: str, name: str, where: tuple[str, int, int], *rules: list[bytes]) -> Iterator[Request]:
     kind, hook, priority = where
-    yield nft.add_base_chain(table, name, kind, hook, priority - BEFORE_OTHERS)
+    yield nft.add_base_chain(table, name, kind, hook, priority - PRIORITY_OFFSET)
     yield from (nft.add_rule(table, name, *rule) for rule in rules)
 
 

@@ -18,8 +18,8 @@ from knarr.linux import conntrack, nft
 from knarr.linux.conntrack import End
 from knarr.linux.netlink import NETLINK_NETFILTER, Netlink, NetlinkError, Request
 from knarr.linux.packetlog import PacketLog
-from proxy.kernelnews import First, Silence, read
-from proxy.kernelpath import COUNTS, FRESH, Counts, Part, add, counted, create, log_group, remove
+from proxy.kernelnews import FirstConnection, NoResponse, parse_packet
+from proxy.kernelpath import COUNTS, FRESH, Counts, ListenerRules, add, create, decode_count_key, log_group, remove
 from proxy.services import Listener
 
 log = logging.getLogger(__name__)
@@ -46,8 +46,8 @@ class KernelTable:
         self._sees_bridges = False
         self._socket: Netlink | None = None
         self._numbers = itertools.count(random.randrange(1 << 16))
-        self._desired: dict[str, list[Part]] = {}
-        self._written: dict[str, list[Part]] | None = None  # None: unknown, so write everything
+        self._desired: dict[str, list[ListenerRules]] = {}
+        self._written: dict[str, list[ListenerRules]] | None = None  # None: unknown, so write everything
         self._changed: set[str] = set()
 
     def place(self, clients: Iterable[str]) -> None:
@@ -59,7 +59,7 @@ class KernelTable:
     def replace(self, service: str, listeners: Iterable[Listener]) -> None:
         """Set the listeners of the service ``namespace/name``. No other service may have their addresses here."""
         before = {part.listener: part for part in self._desired.pop(service, ())}
-        if parts := [before.get(listener) or Part(listener, next(self._numbers)) for listener in listeners]:
+        if parts := [before.get(listener) or ListenerRules(listener, next(self._numbers)) for listener in listeners]:
             self._desired[service] = parts
         self._changed.add(service)
 
@@ -101,8 +101,8 @@ class KernelTable:
         if not self._written:
             return counts
         with suppress(NetlinkError), Netlink(NETLINK_NETFILTER) as kernel:
-            for key, total in nft.counted(kernel.request(nft.dump_elements(self.name, COUNTS))):
-                listener, backend = counted(key)
+            for key, total in nft.parse_counters(kernel.request(nft.dump_elements(self.name, COUNTS))):
+                listener, backend = decode_count_key(key)
                 counts.setdefault(listener, {})[backend] = (total, 0)
             for connection in conntrack.connections(kernel) if counts else ():
                 listener, backend = (
@@ -131,7 +131,7 @@ class KernelTable:
 
         def hear() -> None:
             for packet in log_.read():
-                self._handle_event(read(packet), on_first, on_silent)
+                self._handle_event(parse_packet(packet), on_first, on_silent)
 
         loop = asyncio.get_running_loop()
         loop.add_reader(log_.fileno(), hear)
@@ -142,10 +142,13 @@ class KernelTable:
             log_.close()
 
     def _handle_event(
-        self, event: First | Silence | None, on_first: Callable[[str], None], on_silent: Callable[[End, End], None]
+        self,
+        event: FirstConnection | NoResponse | None,
+        on_first: Callable[[str], None],
+        on_silent: Callable[[End, End], None],
     ) -> None:
         with suppress(NetlinkError):  # the entry was already removed
-            if isinstance(event, First):
+            if isinstance(event, FirstConnection):
                 on_first(str(event.pod))
                 self._send(nft.delete_values(self.name, FRESH, [event.pod.packed]))
             elif event is not None:
@@ -182,12 +185,12 @@ class KernelTable:
         self._changed.clear()
         self._delete_flows(old, new)
 
-    def _add(self, old: Iterable[Part], new: set[Part]) -> Iterable[Request]:
+    def _add(self, old: Iterable[ListenerRules], new: set[ListenerRules]) -> Iterable[Request]:
         known = {backend.address for part in old for backend in part.listener.backends}
         fresh = {backend.address for part in new for backend in part.listener.backends} - known
         return add(self.name, [*new], fresh)
 
-    def _delete_flows(self, old: set[Part], new: set[Part]) -> None:
+    def _delete_flows(self, old: set[ListenerRules], new: set[ListenerRules]) -> None:
         """Delete the conntrack entries for removed backends: UDP flows, and TCP connections that have no reply yet.
         Their clients retransmit, and get another backend."""
         for _, _, port in _udp_ports_for_outside(old) ^ _udp_ports_for_outside(new):  # from or to the proxy
@@ -241,7 +244,7 @@ class KernelTable:
         return self._socket
 
 
-def _udp_ports_for_outside(parts: Iterable[Part]) -> set[tuple[int, int, int]]:
+def _udp_ports_for_outside(parts: Iterable[ListenerRules]) -> set[tuple[int, int, int]]:
     return {part.asked for part in parts if part.listener.from_outside and part.listener.protocol == "UDP"}
 
 

@@ -17,7 +17,7 @@ from collections.abc import Callable, Collection, Iterable, Mapping
 from ipaddress import ip_address, ip_network
 
 from proxy import arp
-from proxy.neighbours import INTERVAL_S, SILENCE_S, Neighbours
+from proxy.neighbours import INTERVAL_S, SILENCE_S, Heartbeats
 from proxy.routes import AnyIPRoutes, RouteError
 
 log = logging.getLogger(__name__)
@@ -26,7 +26,7 @@ ANNOUNCE_AGAIN_S = 2.0
 """How long to repeat an announcement, seconds, since frames get lost (RFC 5227)."""
 
 
-def machine_for(address: str, machines: Iterable[str]) -> str:
+def owner_of(address: str, machines: Iterable[str]) -> str:
     """The host that owns an address, by rendezvous hashing; "" without hosts. Only a failed host's addresses move."""
     return max(machines, key=lambda machine: (zlib.crc32(f"{address} {machine}".encode()), machine), default="")
 
@@ -45,7 +45,7 @@ class LanAddresses:
         self._machines: list[str] = []
         self._homes: Mapping[str, str] = {}  # node -> host
         self._holders: dict[str, dict[str, Collection[str]]] = {}  # service -> address -> nodes with its pods
-        self._neighbours = Neighbours(network or cluster, self._devices, self._on_peers_changed)
+        self._neighbours = Heartbeats(network or cluster, self._devices, self._on_peers_changed)
         self._lost: frozenset[str] = frozenset()
         self._requests: dict[str, tuple[bytes, float]] = {}  # address -> its last requester, and the time
         self._announce_until = 0.0
@@ -93,7 +93,7 @@ class LanAddresses:
         try:
             async with asyncio.TaskGroup() as tasks:
                 tasks.create_task(self._announce_again(), name="announcements")
-                tasks.create_task(arp.answer(self._on_arp_request), name="ARP")
+                tasks.create_task(arp.respond(self._on_arp_request), name="ARP")
                 return await self._neighbours.run()
         finally:
             self._machines = []
@@ -146,7 +146,7 @@ class LanAddresses:
 
     def _reconcile(self, abandoned: Collection[str] = ()) -> None:
         """Acquire the addresses that this host owns, and release the others. No host responds for ``abandoned``."""
-        owners = {address: machine_for(address, self._candidates(address)) for address in self._desired}
+        owners = {address: owner_of(address, self._candidates(address)) for address in self._desired}
         owned = {address for address, machine in owners.items() if machine and self._mine(machine)}
         if self._neighbours.view.is_cut_off:
             owned &= {*self._owned, *abandoned}

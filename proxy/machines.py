@@ -8,12 +8,12 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 
 from control.api import meta
-from control.api.nodes import ROOTLESS, TUNNEL, machine_of
+from control.api.nodes import ROOTLESS, TUNNEL, host_address
 from control.client import Client, Informer
 from protos.k8s.core_v1_pb2 import Node
 from proxy.lan import LanAddresses
-from proxy.podroutes import Machine, PodRoutes
-from proxy.sites import Site
+from proxy.podroutes import Host, PodRoutes
+from proxy.sites import LocalNode
 from proxy.wireguard import Key
 
 log = logging.getLogger(__name__)
@@ -22,20 +22,20 @@ RETRY_S = 5.0
 ZONE = "topology.kubernetes.io/zone"
 
 
-def split(nodes: Iterable[Node], is_local: Callable[[str], bool], own: str = "") -> tuple[list[Machine], list[Machine]]:
+def split(nodes: Iterable[Node], is_local: Callable[[str], bool], own: str = "") -> tuple[list[Host], list[Host]]:
     """(nodes of this host, nodes of other hosts), among those that have an address and a pod CIDR.
 
     The node named ``own`` is on this host, as are those with the same address. The host's address may have changed.
     """
-    here: list[Machine] = []
-    others: list[Machine] = []
+    here: list[Host] = []
+    others: list[Host] = []
     nodes = sorted(nodes, key=lambda node: node.metadata.name)
-    home = next((machine_of(node) for node in nodes if node.metadata.name == own), "")
+    home = next((host_address(node) for node in nodes if node.metadata.name == own), "")
     for node in nodes:
-        address = machine_of(node)
+        address = host_address(node)
         if address and node.spec.podCIDR:
             key, is_rootless = node.metadata.annotations.get(TUNNEL, ""), ROOTLESS in node.metadata.labels
-            machine = Machine(address, node.spec.podCIDR, key, is_rootless)
+            machine = Host(address, node.spec.podCIDR, key, is_rootless)
             (here if address == home or is_local(address) else others).append(machine)
     return here, others
 
@@ -52,7 +52,7 @@ def is_local(address: str) -> bool:
     return True
 
 
-class MachineRoutes:
+class NodeRoutes:
     """Maintains routes to the pods of all other hosts, and reports to ``addresses`` which hosts are ready.
 
     ``cluster`` distinguishes the tunnels of several clusters. ``place`` is called with the nodes of this host, and the
@@ -65,7 +65,7 @@ class MachineRoutes:
         client: Client,
         cluster: str,
         addresses: LanAddresses,
-        place: Callable[[Sequence[Site], Collection[str]], None] = lambda *_: None,
+        place: Callable[[Sequence[LocalNode], Collection[str]], None] = lambda *_: None,
         key: Key | None = None,
         node: str = "",
     ) -> None:
@@ -75,7 +75,7 @@ class MachineRoutes:
         self._wake = asyncio.Event()
         self._routes = PodRoutes(cluster, key)
         self._thread = ThreadPoolExecutor(1, "routes")  # one, so that the removal at the end follows a running change
-        self._matched: tuple[list[Machine], list[Machine]] | None = None
+        self._matched: tuple[list[Host], list[Host]] | None = None
 
     def _node_changed(self, old: Node | None, new: Node | None) -> None:
         """Schedule a check of all nodes, unless the change is only a heartbeat."""
@@ -97,8 +97,8 @@ class MachineRoutes:
                 self._wake.clear()
                 nodes = self._nodes.list()
                 ready = (node for node in nodes if meta.condition_is(node.status.conditions, "Ready"))
-                homes = {node.metadata.name: machine_of(node) for node in nodes}
-                self._addresses.follow([machine_of(node) for node in ready], homes)
+                homes = {node.metadata.name: host_address(node) for node in nodes}
+                self._addresses.follow([host_address(node) for node in ready], homes)
                 desired = split(nodes, is_local, self._node)
                 local_addresses = {machine.address for machine in desired[0]}
                 sites = [_site(node) for node in nodes if homes[node.metadata.name] in local_addresses]
@@ -111,7 +111,7 @@ class MachineRoutes:
                     async with asyncio.timeout(RETRY_S if self._matched is None else None):
                         await self._wake.wait()
 
-    async def _match(self, here: list[Machine], others: list[Machine]) -> bool:
+    async def _match(self, here: list[Host], others: list[Host]) -> bool:
         return await asyncio.get_running_loop().run_in_executor(self._thread, self._routes.match, here, others)
 
 
@@ -120,13 +120,13 @@ def zone_of(node: Node) -> str:
     return node.metadata.labels.get(ZONE, "")
 
 
-def _site(node: Node) -> Site:
-    return Site(node.metadata.name, zone_of(node), node.spec.podCIDR)
+def _site(node: Node) -> LocalNode:
+    return LocalNode(node.metadata.name, zone_of(node), node.spec.podCIDR)
 
 
 def _routing_fields(node: Node | None) -> tuple[str | bool, ...] | None:
     """The fields of a node that the routes depend on; None for a node that was deleted, or has no host."""
-    if node is None or not (machine := machine_of(node)):
+    if node is None or not (machine := host_address(node)):
         return None
     is_ready = meta.condition_is(node.status.conditions, "Ready")
     key, is_rootless = node.metadata.annotations.get(TUNNEL, ""), ROOTLESS in node.metadata.labels

@@ -15,7 +15,7 @@ from collections import Counter
 from collections.abc import Callable, Collection, Iterable
 from typing import NamedTuple
 
-from proxy.arp import EVERYBODY
+from proxy.arp import BROADCAST
 
 log = logging.getLogger(__name__)
 
@@ -23,7 +23,7 @@ INTERVAL_S = 1.0
 SILENCE_S = 3.0
 """How long a host must go unheard by all peers to count as lost, in seconds."""
 
-GONE = float("-inf")
+LEFT = float("-inf")
 """The last-heard time of a host that has announced that it is leaving."""
 
 ETHERTYPE = 0x88B5
@@ -49,7 +49,7 @@ class View(NamedTuple):
     """Several hosts went silent at once, and none is left: a partition of this host is the more likely cause."""
 
 
-class Hearsay:
+class FailureDetector:
     """Tracks the hosts that this one hears, and those that they hear. Pure: the caller passes the time."""
 
     def __init__(self) -> None:
@@ -64,14 +64,14 @@ class Hearsay:
 
     def leave(self, sender: str) -> None:
         """Record that another host is leaving."""
-        self._heard[sender] = GONE, frozenset()
+        self._heard[sender] = LEFT, frozenset()
         del self._deaf_for[sender]
 
     def slept(self, now: float) -> None:
         """Disregard the silence until now, because this host was paused or was not listening yet."""
         self._listens_since = now
         for host, (at, heard) in self._heard.items():
-            self._heard[host] = (now if at > GONE else at, heard)
+            self._heard[host] = (now if at > LEFT else at, heard)
 
     def fresh(self, now: float) -> set[str]:
         """The hosts that this one currently hears."""
@@ -84,8 +84,8 @@ class Hearsay:
         known = {host for peer in fresh for host in self._heard[peer][1]}
         expected = others if now - self._listens_since > SILENCE_S else ()
         lost = ((self._heard.keys() | set(expected)) - fresh - known | deaf) - {mine}
-        last_heard = {host: at for host, (at, _) in self._heard.items() if at > GONE and host not in fresh}
-        latest = max(last_heard.values(), default=GONE)
+        last_heard = {host: at for host, (at, _) in self._heard.items() if at > LEFT and host not in fresh}
+        latest = max(last_heard.values(), default=LEFT)
         long_deaf = {host for host in deaf if self._deaf_for[host] * INTERVAL_S >= SILENCE_S}  # each begins deaf
         return View(
             lost=frozenset(lost | {mine} if fresh - deaf and mine not in known else lost),
@@ -95,7 +95,7 @@ class Hearsay:
         )
 
 
-class Neighbours:
+class Heartbeats:
     """Exchanges heartbeats with the other hosts of one cluster on the link."""
 
     def __init__(self, cluster: str, devices: Callable[[], Iterable[str]], changed: Callable[[], None]) -> None:
@@ -103,7 +103,7 @@ class Neighbours:
         self._cluster = zlib.crc32(cluster.encode())
         self._find_devices, self._changed = devices, changed
         self._devices: set[str] = set()
-        self._hearsay = Hearsay()
+        self._hearsay = FailureDetector()
         self._socket: socket.socket | None = None
         self.mine = ""
         """The address of this host; empty while it is unknown."""
@@ -166,7 +166,7 @@ class Neighbours:
             return
         for device in self._devices:
             try:
-                self._socket.sendto(encode(self._cluster, self.mine, heard), (device, ETHERTYPE, 0, 0, EVERYBODY))
+                self._socket.sendto(encode(self._cluster, self.mine, heard), (device, ETHERTYPE, 0, 0, BROADCAST))
             except OSError as err:
                 log.debug("cannot send a heartbeat", extra={"device": device, "cause": str(err)})
 

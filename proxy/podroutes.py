@@ -34,7 +34,7 @@ OVERHEAD_BYTES = 50
 
 
 @dataclass(frozen=True)
-class Machine:
+class Host:
     """A host: its address, and the pod CIDR of one of its nodes. ``wireguard`` is its public key and port if it
     encrypts, as ``KEY:PORT``."""
 
@@ -64,7 +64,7 @@ class PodRoutes:
         self._secure = Tunnel(self._encrypted, key) if key is not None else None
         self._failures: dict[str, str] = {}  # subject -> cause
 
-    def match(self, here: list[Machine], others: list[Machine]) -> bool:
+    def match(self, here: list[Host], others: list[Host]) -> bool:
         """Reconcile the kernel's routes. Returns False if one could not be created.
 
         A directly connected network keeps its route, even if a node claims that range.
@@ -101,7 +101,7 @@ class PodRoutes:
         except (NetlinkError, OSError) as err:
             self._failures[subject] = str(err)
 
-    def _add_routes(self, kernel: Any, here: list[Machine], others: list[Machine]) -> None:
+    def _add_routes(self, kernel: Any, here: list[Host], others: list[Host]) -> None:
         """Route the packets for pods to their host: directly on the same link, otherwise through the tunnel."""
         far = []
         for machine in others:
@@ -127,9 +127,7 @@ class PodRoutes:
         for index in kernel.link_lookup(ifname=device):
             kernel.link("del", index=index)
 
-    def _add_encrypted_routes(
-        self, kernel: Any, tunnel: Tunnel, here: list[Machine], others: list[Machine]
-    ) -> list[Machine]:
+    def _add_encrypted_routes(self, kernel: Any, tunnel: Tunnel, here: list[Host], others: list[Host]) -> list[Host]:
         """Route the packets for all pods into the encrypted tunnel. Return the hosts that it reaches."""
         reached = [machine for machine in others if machine.wireguard] if here else []
         for machine in others:
@@ -147,7 +145,7 @@ class PodRoutes:
         route = kernel.route("get", dst=address)[0]
         return route.get_attr("RTA_GATEWAY") is not None
 
-    def _tunnel(self, kernel: Any, own: Machine, far: Machine) -> int:
+    def _tunnel(self, kernel: Any, own: Host, far: Host) -> int:
         """Create or adopt the local end of the tunnel, and return its index. One with old addresses is replaced."""
         for link in (kernel.get_links(index)[0] for index in kernel.link_lookup(ifname=self._device)):
             local = link.get_nested("IFLA_LINKINFO", "IFLA_INFO_DATA", "IFLA_VXLAN_LOCAL")
@@ -163,7 +161,7 @@ class PodRoutes:
         kernel.link("set", index=index, state="up", mtu=mtu_towards(kernel, far.address) - OVERHEAD_BYTES)
         return index
 
-    def _add_tunnel_route(self, kernel: Any, tunnel: int, machine: Machine) -> None:
+    def _add_tunnel_route(self, kernel: Any, tunnel: int, machine: Host) -> None:
         """Route the packets for a pod CIDR into the tunnel, to the host that has it."""
         kernel.fdb("replace", ifindex=tunnel, lladdr=machine.tunnel_mac, dst=machine.address, flags=NTF_SELF)
         kernel.neigh("replace", ifindex=tunnel, lladdr=machine.tunnel_mac, dst=machine.tunnel_ip, state="permanent")

@@ -34,9 +34,9 @@ RTPROT_KERNEL, RTMGRP_IPV4_ROUTE = 2, 0x40
 RT_TABLE_LOCAL, RT_SCOPE_HOST, RTN_LOCAL = 255, 254, 2
 RTA_DST, RTA_OIF = 1, 4
 
-LOOK_S = 3.0
+POLL_S = 3.0
 """How often to poll what changes without a notification, in seconds: sysctls, and the routes of a link that is down."""
-SETTLED_S = 0.05
+DEBOUNCE_S = 0.05
 """How long to wait after a notification, seconds. A program that configures a link makes many changes."""
 
 
@@ -144,10 +144,10 @@ async def follow(*changed: Callable[[], None]) -> None:
         notifications.bind((0, RTMGRP_IPV4_ROUTE))
         while True:
             with suppress(OSError):  # TimeoutError, or ENOBUFS after too many notifications
-                async with asyncio.timeout(LOOK_S):
+                async with asyncio.timeout(POLL_S):
                     await loop.sock_recv(notifications, 1)
                 seen = []
-                await asyncio.sleep(SETTLED_S)
+                await asyncio.sleep(DEBOUNCE_S)
                 while True:  # BlockingIOError ends it
                     notifications.recv(1)
             before, seen = seen, _dump()

@@ -11,7 +11,7 @@ from grpc_health.v1 import health_pb2
 
 from control.client import Client
 from knarr.dns.upstream import Upstream
-from knarr.rpc.measured import measured_server
+from knarr.rpc.measured import metrics_server
 from knarr.rpc.serving import TLS
 from knarr.rpc.serving import running as running_server
 from protos.knarr import proxy_pb2_grpc
@@ -23,7 +23,7 @@ from proxy.executors import Executors
 from proxy.filters import ServiceFilter, table_of
 from proxy.kerneltable import KernelTable
 from proxy.lan import LanAddresses
-from proxy.machines import MachineRoutes, is_local
+from proxy.machines import NodeRoutes, is_local
 from proxy.policy.enforcer import Enforcer
 from proxy.routes import AnyIPRoutes
 from proxy.routes import follow as follow_routes
@@ -101,7 +101,7 @@ async def serve(
             plane.kernel_counts = kernel.counts
             executors = Executors(plane, kernel)
             firewall.others[kernel.name] = executors.renew
-            status_server = measured_server(partial(describe, plane))
+            status_server = metrics_server(partial(describe, plane))
             proxy_pb2_grpc.add_ProxyServicer_to_server(Proxy(plane), status_server)
             async with running_server(status_server, [listen], services=[SERVICE]) as health:
                 for name in ("", SERVICE):
@@ -161,7 +161,7 @@ async def _watch_apiserver(
         addresses.on_silent = watch.avoid
         firewall.others[enforcer.table] = watch.renew_policies
         tasks.create_task(watch.run(ready), name="watch")
-        machines = MachineRoutes(client, ",".join(networks), addresses, watch.place, key, node)
+        machines = NodeRoutes(client, ",".join(networks), addresses, watch.place, key, node)
         tasks.create_task(follow_routes(machines.renew, watch.renew_addresses), name="routes and addresses")
         tasks.create_task(machines.run(), name="machines")
         tasks.create_task(_announce_addresses(addresses, ready), name="addresses")

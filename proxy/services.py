@@ -33,7 +33,7 @@ AFFINITY_S_DEFAULT = 10_800
 """``sessionAffinityConfig.clientIP.timeoutSeconds`` when absent, seconds (Service API)."""
 
 ANY_IPV4 = "0.0.0.0"
-NOBODY = ("0.0.0.0/32",)
+NO_SOURCES = ("0.0.0.0/32",)
 
 
 @dataclass(frozen=True, slots=True)
@@ -206,7 +206,7 @@ def _source_ranges(service: Service) -> Sequence[str]:
 def _sources(ranges: Iterable[str]) -> tuple[str, ...]:
     """Return the valid CIDRs. If all are invalid, no client may connect: a typing error must not open a service."""
     written = [text.strip() for text in ranges]
-    return tuple(text for text in written if is_network(text)) or (NOBODY if written else ())
+    return tuple(text for text in written if is_network(text)) or (NO_SOURCES if written else ())
 
 
 def _addresses(service: Service, port: ServicePort) -> list[tuple[str, str, int]]:

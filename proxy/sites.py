@@ -15,7 +15,7 @@ from proxy.services import Listener, Place, plan_listeners
 
 
 @dataclass(frozen=True, slots=True)
-class Site:
+class LocalNode:
     """A node of this host: its name, its zone, and its pod CIDR. The last two may be empty."""
 
     node: str
@@ -23,8 +23,8 @@ class Site:
     pods: str = ""
 
 
-def plan_here(
-    service: Service, slices: Sequence[EndpointSlice], endpoints: Endpoints | None, sites: Sequence[Site]
+def plan_local_listeners(
+    service: Service, slices: Sequence[EndpointSlice], endpoints: Endpoints | None, sites: Sequence[LocalNode]
 ) -> list[Listener]:
     """Return the listeners of a service for clients on this host. ``sites`` are its nodes, at least one."""
     groups = _groups(service, slices, endpoints, sites)
@@ -32,20 +32,22 @@ def plan_here(
     return [_merge(listeners, groups) for listeners in zip(*plans, strict=True)]
 
 
-def _plan(service: Service, slices: Sequence[EndpointSlice], endpoints: Endpoints | None, site: Site) -> list[Listener]:
+def _plan(
+    service: Service, slices: Sequence[EndpointSlice], endpoints: Endpoints | None, site: LocalNode
+) -> list[Listener]:
     place = Place(site.node, site.zone)
     return plan_listeners(service, slices, endpoints, site.node, outside=False, place=place)
 
 
 def _groups(
-    service: Service, slices: Sequence[EndpointSlice], endpoints: Endpoints | None, sites: Sequence[Site]
-) -> list[list[Site]]:
+    service: Service, slices: Sequence[EndpointSlice], endpoints: Endpoints | None, sites: Sequence[LocalNode]
+) -> list[list[LocalNode]]:
     """Group the nodes whose pods get the same backends, because a host may have a thousand hollow nodes."""
     has_hints = any(endpoint.HasField("hints") for slice_ in slices for endpoint in slice_.endpoints)
     if len(sites) == 1 or not (has_hints or service.spec.internalTrafficPolicy == "Local"):
         return [[*sites]]
     homes = set(_endpoint_nodes(slices, endpoints))
-    groups: dict[tuple[str, str], list[Site]] = {}
+    groups: dict[tuple[str, str], list[LocalNode]] = {}
     for site in sites:
         groups.setdefault((site.node if site.node in homes else "", site.zone), []).append(site)
     return [*groups.values()]
@@ -60,7 +62,7 @@ def _endpoint_nodes(slices: Sequence[EndpointSlice], endpoints: Endpoints | None
         yield from (address.nodeName for address in (*subset.addresses, *subset.notReadyAddresses))
 
 
-def _merge(listeners: Sequence[Listener], groups: Sequence[Sequence[Site]]) -> Listener:
+def _merge(listeners: Sequence[Listener], groups: Sequence[Sequence[LocalNode]]) -> Listener:
     """Merge the listeners of the groups of nodes into one."""
     first = listeners[0]
     if all(listener.backends == first.backends for listener in listeners):

@@ -27,7 +27,7 @@ def family_of(address: str) -> socket.AddressFamily:
     return socket.AF_INET6 if ":" in address else socket.AF_INET
 
 
-def let_in(sock: Any) -> None:
+def mark_for_firewall(sock: Any) -> None:
     """Let packets for this listening socket pass the firewalls of other programs, see ``filters.py``."""
     with suppress(PermissionError):  # without the permission to change firewalls
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_MARK, MARK)
@@ -39,7 +39,7 @@ def keep_alive(sock: socket.socket) -> None:
     sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, KEEPALIVE_IDLE_S)
 
 
-def is_for_machine_only(host: str) -> bool:
+def is_host_local(host: str) -> bool:
     """Whether ``host`` is a loopback, link-local or unspecified address. Servers on such addresses trust local clients,
     so a service must not forward other clients to them."""
     try:

@@ -24,7 +24,7 @@ from typing import Any
 from proxy.balancer import Balancer, Slot
 from proxy.bulk import Pipe, PipePool
 from proxy.reactor import Reactor, Timer
-from proxy.sockets import IP_FREEBIND, Networks, admits, family_of, keep_alive, let_in
+from proxy.sockets import IP_FREEBIND, Networks, admits, family_of, keep_alive, mark_for_firewall
 
 BUFFER_BYTES = 64 << 10
 """The size of one read. All connections share the buffer: it is empty again before the next event is handled."""
@@ -43,11 +43,11 @@ BACKLOG = 4096
 RETRY_ACCEPT_S = 0.2
 
 WATCHED = select.EPOLLIN | select.EPOLLOUT | select.EPOLLRDHUP | select.EPOLLET
-LAST_WORDS = select.EPOLLRDHUP | select.EPOLLHUP | select.EPOLLERR
+HANGUP = select.EPOLLRDHUP | select.EPOLLHUP | select.EPOLLERR
 OUT, READABLE = select.EPOLLOUT, ~select.EPOLLOUT
 
 EXHAUSTED = {errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM}
-UNANSWERED = {errno.EHOSTUNREACH, errno.ETIMEDOUT}
+NO_RESPONSE_ERRORS = {errno.EHOSTUNREACH, errno.ETIMEDOUT}
 RESET_ON_CLOSE = struct.pack("ii", 1, 0)
 
 
@@ -222,7 +222,7 @@ class End:
         if self.full and events & OUT:
             self._flush_pending()
         if events & READABLE:
-            self.pump(events & LAST_WORDS)
+            self.pump(events & HANGUP)
 
     def pump(self, until_end: int = 1) -> None:
         """Copy from our socket to the peer's until ours is empty, the peer's is full, or our turn is over.
@@ -393,10 +393,10 @@ class Connection:
     def _on_connecting(self, events: int) -> None:
         """Handle the result of connecting to the backend."""
         upstream = self.upstream
-        if upstream is None or not events & (LAST_WORDS | OUT):
+        if upstream is None or not events & (HANGUP | OUT):
             return
         if events & (select.EPOLLERR | select.EPOLLHUP):
-            return self.next_backend(upstream.sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR) in UNANSWERED)
+            return self.next_backend(upstream.sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR) in NO_RESPONSE_ERRORS)
         self.path.answered(self)
         if self.slot is not None and self.slot.is_new:
             self.slot.is_new = False
@@ -481,7 +481,7 @@ def listen(address: str, port: int, is_shared: bool = False) -> socket.socket:
         if sock.family == socket.AF_INET6:
             sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
         keep_alive(sock)
-        let_in(sock)
+        mark_for_firewall(sock)
         sock.bind((address, port))
         sock.listen(BACKLOG)
     except OSError:

@@ -14,7 +14,7 @@ from typing import Any
 
 from proxy.balancer import Balancer, Slot
 from proxy.reactor import Timer
-from proxy.sockets import IP_FREEBIND, IP_PKTINFO, Networks, admits, family_of, let_in
+from proxy.sockets import IP_FREEBIND, IP_PKTINFO, Networks, admits, family_of, mark_for_firewall
 from proxy.tcp import DataPath
 
 IDLE_S = 120.0
@@ -100,7 +100,7 @@ class DatagramListener:
         """Send a backend's datagram to its client, from the address that the client used."""
         try:
             if flow.local:
-                source = (socket.IPPROTO_IP, IP_PKTINFO, answer_from(flow.local))
+                source = (socket.IPPROTO_IP, IP_PKTINFO, reply_pktinfo(flow.local))
                 self._sock.sendmsg([datagram], [source], 0, flow.client)
             else:
                 self._sock.sendto(datagram, flow.client)
@@ -209,7 +209,7 @@ def bind(address: str, port: int) -> socket.socket:
         sock.setsockopt(socket.IPPROTO_IP, IP_PKTINFO, int(address == "0.0.0.0"))
         if sock.family == socket.AF_INET6:
             sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
-        let_in(sock)
+        mark_for_firewall(sock)
         sock.bind((address, port))
     except OSError:
         sock.close()
@@ -217,7 +217,7 @@ def bind(address: str, port: int) -> socket.socket:
     return sock
 
 
-def answer_from(request_info: bytes) -> bytes:
+def reply_pktinfo(request_info: bytes) -> bytes:
     """Build the ``in_pktinfo`` of a response from that of the request: the source is the address that the client used.
     The route decides on the interface (ipi_ifindex 0)."""
     return bytes(4) + request_info[8:12] + bytes(4)

@@ -21,7 +21,7 @@ from protos.k8s.discovery_v1_pb2 import EndpointSlice
 from proxy import routes
 from proxy.dataplane import DataPlane
 from proxy.dns.records import addresses_of_name
-from proxy.dns.turn import Turn
+from proxy.dns.turn import Handover
 from proxy.executors import Executors
 from proxy.firsts import FirstConnections
 from proxy.healthports import HealthPorts
@@ -41,14 +41,14 @@ from proxy.services import (
     service_of,
     without_silent,
 )
-from proxy.sites import Site, plan_here
+from proxy.sites import LocalNode, plan_local_listeners
 
 log = logging.getLogger(__name__)
 
 RETRY_S = 5.0
 """The delay before policies that the kernel rejected are tried again, in seconds."""
 
-TURN = 100
+BATCH_SIZE = 100
 """How many services are planned before other tasks get their turn."""
 
 
@@ -81,11 +81,11 @@ class ServiceWatch:
         self._executors = executors
         self._addresses = addresses
         self._health_ports = HealthPorts()
-        self._sites = [Site(node)]
+        self._sites = [LocalNode(node)]
         self._placed = asyncio.Event()
         self._node = node
         self._dns = dns
-        self.dns_turn = Turn()
+        self.dns_turn = Handover()
         self._services = Informer(client, Service)
         self._slices = Informer(client, EndpointSlice)
         self._endpoints = Informer(client, Endpoints)
@@ -140,9 +140,9 @@ class ServiceWatch:
                 service, REFUSED, f"No pod accepted a connection from {client} to port {listener.port}"
             )
 
-    def place(self, sites: Sequence[Site], others: Collection[str]) -> None:
+    def place(self, sites: Sequence[LocalNode], others: Collection[str]) -> None:
         """Set the nodes of this host, and the ranges of other hosts' pods. Nothing is served until they are known."""
-        before, self._sites = self._sites, sorted(sites, key=lambda site: site.node) or [Site(self._node)]
+        before, self._sites = self._sites, sorted(sites, key=lambda site: site.node) or [LocalNode(self._node)]
         self._executors.place([site.pods for site in sites if site.pods], others)
         self._wake.set()
         if self._sites != before:
@@ -157,7 +157,7 @@ class ServiceWatch:
     async def _follow_sysctls(self) -> None:
         """Restore or adapt to the kernel's settings when another program changes them, as ``sysctl --system`` does."""
         while True:
-            await asyncio.sleep(routes.LOOK_S)
+            await asyncio.sleep(routes.POLL_S)
             self._executors.kernel.keep_forwarding()
             if bridge_filtering() == "0":
                 self.renew_policies()
@@ -199,14 +199,14 @@ class ServiceWatch:
             if service is not None and (is_builtin_dns or is_http_service(service) or is_for_others(service)):
                 service = None  # another component serves it
             if service is not None:
-                listeners = plan_here(service, slices, endpoints, self._sites)
+                listeners = plan_local_listeners(service, slices, endpoints, self._sites)
             if self.silent:
                 listeners = [
                     replace(listener, backends=without_silent(listener.backends, self.silent)) for listener in listeners
                 ]
             outside = self._plan_outside(key, service, slices, endpoints)
             self._executors.replace(key, [*self._enforcer.close(key, listeners), *outside])
-            if count % TURN == 0:
+            if count % BATCH_SIZE == 0:
                 await asyncio.sleep(0)
 
     def _plan_outside(

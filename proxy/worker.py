@@ -43,7 +43,7 @@ IDLE = 0.05
 """Below this share of a CPU, the process counts as idle."""
 
 
-class Load:
+class LoadReporter:
     """Reports the share of a CPU that this process uses: every second, from a new connection until it is idle."""
 
     def __init__(self, reactor: Reactor, report: Callable[[float], None]) -> None:
@@ -89,7 +89,7 @@ class Worker:
         self.path.on_first = lambda slot: self._send({"first": slot.backend.address})
         self.path.on_refusal = self._report_refusal
         self._refused: set[tuple[Listener, str]] = set()
-        self.path.on_accept = Load(self.reactor, lambda share: self._send({"load": share})).begin
+        self.path.on_accept = LoadReporter(self.reactor, lambda share: self._send({"load": share})).begin
         self.listeners: dict[int, Listener | DatagramListener] = {}
         self._is_shared = False
         self._channel = channel

@@ -18,7 +18,7 @@ from collections.abc import AsyncIterator, Callable, Iterable
 from pathlib import Path
 from typing import Any
 
-from knarr.programs import Process, ended, start
+from knarr.programs import Process, start, wait_for_exit
 
 log = logging.getLogger(__name__)
 
@@ -36,7 +36,7 @@ RESTART_S = 0.5
 LINE_BYTES_MAX = 256 << 20
 
 
-class Processors:
+class CpuMonitor:
     """Measures the idle time of the host's CPUs, which clients and servers on the same host need too."""
 
     def __init__(self) -> None:
@@ -99,23 +99,23 @@ class Worker:
         if not (first := self._waiters.popleft()).done():  # the caller may have been cancelled
             first.set_result(report)
 
-    async def bury(self) -> None:
+    async def reap(self) -> None:
         """Clean up after the last message of a process that died."""
         while self._waiters:
             self._resolve_report({})
         self._writer.close()
-        code = await ended(self._process)
+        code = await wait_for_exit(self._process)
         log.error("data plane died, its connections are lost", extra={"exit_code": code})
 
     async def drained(self, grace_s: float) -> None:
         """Wait until the last connection has closed. The process was asked to exit after ``grace_s`` seconds."""
         try:
             async with asyncio.timeout(grace_s + 2):
-                await ended(self._process)
+                await wait_for_exit(self._process)
         except TimeoutError:
             log.error("data plane does not stop: killing it", extra={"worker_pid": self._process.pid})
             self._process.kill()
-            await ended(self._process)
+            await wait_for_exit(self._process)
         self._writer.close()
 
 
@@ -127,7 +127,7 @@ class Workers:
         each report about listeners and backends. ``most`` is the maximum number of processes; 0 means one per CPU."""
         self._on_start, self._on_message = on_start, on_message
         self._processes_max = most or len(os.sched_getaffinity(0))
-        self._cpus = Processors()
+        self._cpus = CpuMonitor()
         self._first: Worker | None = None
         self._others: list[Worker] = []
         self._shared: dict[int, Message] = {}  # what opened each listener that the others have, too
@@ -142,7 +142,7 @@ class Workers:
                 await self._listen(worker, tasks)
                 if not self._is_stopping:
                     self._first = None
-                    await worker.bury()
+                    await worker.reap()
                     await asyncio.sleep(RESTART_S)
 
     def open(self, message: Message) -> None:
@@ -170,7 +170,7 @@ class Workers:
 
     async def report(self) -> Message:
         """Return the counters of all listeners. The processes have handled all earlier messages then."""
-        return sum_up(await asyncio.gather(*(worker.report() for worker in self._all())))
+        return merge_reports(await asyncio.gather(*(worker.report() for worker in self._all())))
 
     def stop(self, grace_s: float) -> None:
         """Close every listener now. Open connections have ``grace_s`` seconds to finish."""
@@ -226,11 +226,11 @@ class Workers:
         await self._listen(worker, tasks)
         if not self._is_stopping:
             self._others.remove(worker)
-            await worker.bury()
+            await worker.reap()
         return None
 
 
-def sum_up(reports: Iterable[Message]) -> Message:
+def merge_reports(reports: Iterable[Message]) -> Message:
     """Add the counters of further processes to those of the first."""
     sums, *others = [*reports] or [{}]
     for key, counts in ((key, counts) for other in others for key, counts in other.items() if key in sums):

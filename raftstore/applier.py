@@ -11,7 +11,7 @@ from raftstore.errors import EtcdError
 from raftstore.leaseclock import LeaseClock
 from raftstore.membership import proposer_of
 from raftstore.mvcc.store import Event
-from raftstore.neighbours import Neighbours
+from raftstore.neighbours import PeerTracker
 from raftstore.proposals import Proposals, Waiter
 from raftstore.raft.confchange import ConfChange
 from raftstore.raft.node import Node, Role
@@ -33,7 +33,7 @@ class Applier:
         proposals: Proposals,
         watches: WatchHub,
         leases: LeaseClock,
-        neighbours: Neighbours,
+        neighbours: PeerTracker,
         election_timeout_s: float,
     ) -> None:
         self._cluster_id, self._id = identity.cluster_id, identity.member_id
@@ -86,7 +86,7 @@ class Applier:
 
     def _on_term_started(self, term: int) -> None:
         """Called when the empty entry with which a leader begins its term is applied."""
-        self._proposals.began_term(term)
+        self._proposals.on_term_started(term)
         if self._node.role is Role.LEADER and term == self._node.term:
             self._leases.start(self._election_timeout_s)
             log.info("became leader", extra={"member": f"{self._id:x}", "term": term})
@@ -98,7 +98,8 @@ class Applier:
         self._state_machine.note_applied(entry.index, entry.term)
         membership.apply_change(change, conf_state)
         log.info(
-            "members changed", extra={"voters": _names(conf_state.voters), "learners": _names(conf_state.learners)}
+            "members changed",
+            extra={"voters": _format_ids(conf_state.voters), "learners": _format_ids(conf_state.learners)},
         )
         self._neighbours.use_members()
         if self._id in membership.removed:
@@ -106,5 +107,5 @@ class Applier:
         return self._proposals.take(proposer_of(change.context)), membership.list()
 
 
-def _names(ids: frozenset[MemberId]) -> str:
+def _format_ids(ids: frozenset[MemberId]) -> str:
     return " ".join(f"{id:x}" for id in sorted(ids))

@@ -18,7 +18,7 @@ from raftstore.state_machine import StateMachine
 log = logging.getLogger(__name__)
 
 
-class Room:
+class DiskFullRetrier:
     """Retries a member's disk operations while its disk is full."""
 
     def __init__(self, directory: Path) -> None:
@@ -30,7 +30,7 @@ class Room:
         """A message for clients while an operation waits for space; otherwise empty."""
         return f"{DISK_FULL}: writes wait for space in {self._directory}" if self._waiting else ""
 
-    async def until_written(
+    async def retry_until_written(
         self,
         begun: Awaitable[None] | None,
         again: Callable[[], Awaitable[None] | None],
@@ -61,7 +61,9 @@ class Room:
 class Checkpoints:
     """Writes the checkpoints of one member. ``README.md`` explains why they are needed."""
 
-    def __init__(self, state_machine: StateMachine, log_writer: LogWriter, thread: Executor, room: Room) -> None:
+    def __init__(
+        self, state_machine: StateMachine, log_writer: LogWriter, thread: Executor, room: DiskFullRetrier
+    ) -> None:
         """``thread`` is an executor with one thread, on which the database is written."""
         self._state_machine = state_machine
         self._log = log_writer
@@ -131,13 +133,13 @@ class Checkpoints:
             state_machine.before_checkpoint()
             checkpoint = backend.take_checkpoint()
             write = partial(asyncio.get_running_loop().run_in_executor, self._thread, backend.write, checkpoint)
-            await self._room.until_written(write(), write)
+            await self._room.retry_until_written(write(), write)
             backend.finish_checkpoint()
             if conf_state is not None:
                 self.latest = Snapshot(index, term, conf_state)
         _compact_log(node, min(index, node.log.applied))
         trim = partial(self._log.trim, index)
-        await self._room.until_written(trim(), trim)
+        await self._room.retry_until_written(trim(), trim)
         log.debug("wrote a checkpoint", extra={"applied": index, "records": len(checkpoint.records)})
 
     async def copy(self, file: IO[bytes]) -> None:

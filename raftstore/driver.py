@@ -15,7 +15,7 @@ from raftstore.raft.node import Node, Ready
 from raftstore.raft.types import Entry, Index, ReadState, Snapshot
 
 
-class Shell(Protocol):
+class DriverHost(Protocol):
     """The operations that the driver needs from its owner."""
 
     def feed(self) -> None:
@@ -46,7 +46,7 @@ class Shell(Protocol):
 class Driver:
     """Drives one core."""
 
-    def __init__(self, node: Node, shell: Shell) -> None:
+    def __init__(self, node: Node, shell: DriverHost) -> None:
         self._node = node
         self._shell = shell
         self._wake = asyncio.Event()
@@ -76,7 +76,7 @@ class Driver:
             if self._notice is not None:
                 self._notice.cancel()
 
-    def stir(self) -> None:
+    def notify(self) -> None:
         """Call this after any input to the core.
 
         All inputs within one iteration of the event loop are processed together.
@@ -129,5 +129,5 @@ class Driver:
 
     def _announce_commit(self, index: Index) -> None:
         self._notice = None
-        self._node.tell_commit(index)
-        self.stir()
+        self._node.announce_commit(index)
+        self.notify()

@@ -25,7 +25,7 @@ _BOOTSTRAP_PROBE_TIMEOUT_S = 1.0
 """How long an initial member waits on its first start for responses from members that may already be running."""
 
 
-class Known(NamedTuple):
+class ClusterInfo(NamedTuple):
     """A member's view of its cluster."""
 
     cluster_id: int
@@ -36,7 +36,7 @@ class Known(NamedTuple):
         return next((member.ID for member in self.members if sorted(member.peerURLs) == sorted(urls)), None)
 
 
-async def find_origin(config: Config, log_directory: Path) -> Identity:
+async def find_identity(config: Config, log_directory: Path) -> Identity:
     """The identity of a member without a log.
 
     With a log it is all zeros: the log has the identity. Raises JoinRefused.
@@ -53,7 +53,7 @@ async def find_origin(config: Config, log_directory: Path) -> Identity:
     return own
 
 
-def _find_self(config: Config, known: Known) -> Identity:
+def _find_self(config: Config, known: ClusterInfo) -> Identity:
     id = known.id_at(config.initial_advertise_peer_urls)
     if id is None:
         urls = ",".join(sorted(config.initial_advertise_peer_urls))
@@ -63,7 +63,7 @@ def _find_self(config: Config, known: Known) -> Identity:
     return own
 
 
-def _check_not_bootstrapped(config: Config, own: Identity, known: Known) -> None:
+def _check_not_bootstrapped(config: Config, own: Identity, known: ClusterInfo) -> None:
     """Refuse to start a member that ran before and lost its directory.
 
     It may have voted, so it must not start again under the same id.
@@ -75,13 +75,13 @@ def _check_not_bootstrapped(config: Config, own: Identity, known: Known) -> None
         )
 
 
-def _has_run(own: Identity, known: Known) -> bool:
+def _has_run(own: Identity, known: ClusterInfo) -> bool:
     """Whether the member has run before. A member publishes its client URLs as soon as it has joined."""
     has_published = any(own.member_id == member.ID and member.clientURLs for member in known.members)
     return has_published and known.cluster_id == own.cluster_id
 
 
-async def find_members(config: Config) -> Known:
+async def find_members(config: Config) -> ClusterInfo:
     """The members of the cluster that this one joins. Raises JoinRefused if none can be reached."""
     urls = config.initial_advertise_peer_urls
     known = await _query_peers(config, _TIMEOUT_S, lambda known: known.id_at(urls) is not None)
@@ -92,7 +92,7 @@ async def find_members(config: Config) -> Known:
     return known
 
 
-async def _query_peers(config: Config, timeout_s: float, accept: Callable[[Known], bool]) -> Known | None:
+async def _query_peers(config: Config, timeout_s: float, accept: Callable[[ClusterInfo], bool]) -> ClusterInfo | None:
     """Return the first response that ``accept`` accepts, or else any: lagging members may not know this one yet."""
     urls = [url for name, urls in config.members().items() if name != config.name for url in urls]
     tasks = [asyncio.create_task(_query_peer(config, url, timeout_s)) for url in urls]
@@ -108,11 +108,11 @@ async def _query_peers(config: Config, timeout_s: float, accept: Callable[[Known
             task.cancel()
 
 
-async def _query_peer(config: Config, url: str, timeout_s: float) -> Known | None:
+async def _query_peer(config: Config, url: str, timeout_s: float) -> ClusterInfo | None:
     try:
         async with open_peer(config, url) as channel:
             response = await rpc.RaftStub(channel).Members(pb.MembersRequest(), timeout=timeout_s)
     except grpc.aio.AioRpcError:
         return None
     members = [Member.FromString(data) for data in response.members]
-    return Known(response.cluster_id, members) if members else None
+    return ClusterInfo(response.cluster_id, members) if members else None

@@ -155,13 +155,13 @@ class Deadlines:
                 expired_ids.append(id)
         return expired_ids
 
-    def next_end(self) -> float | None:
+    def next_expiry(self) -> float | None:
         """The earliest time at which ``expired`` may return something."""
         while self._heap and self._expiries.get(self._heap[0][1]) != self._heap[0][0]:
             heapq.heappop(self._heap)
         return self._heap[0][0] if self._heap else None
 
-    def by_end(self) -> list[int]:
+    def by_expiry(self) -> list[int]:
         """Lease ids in order of expiry."""
         return sorted(self._expiries, key=lambda id: (self._expiries[id], id))
 

@@ -80,9 +80,9 @@ class LeaseClock:
         """Whether a new leader might continue from a checkpoint of the lease. Raises LeaseNotFound."""
         return bool(self._lessor.get(id).remaining_s) or id in self._checkpointed
 
-    def by_end(self) -> list[int]:
+    def by_expiry(self) -> list[int]:
         """Lease ids in order of expiry."""
-        return self._deadlines.by_end()
+        return self._deadlines.by_expiry()
 
     # -- running -------------------------------------------------------------------------------------------------
 
@@ -91,7 +91,7 @@ class LeaseClock:
         while True:
             self._changed.clear()
             try:
-                async with asyncio.timeout_at(self._deadlines.next_end()):
+                async with asyncio.timeout_at(self._deadlines.next_expiry()):
                     await self._changed.wait()
             except TimeoutError:
                 pass

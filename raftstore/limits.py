@@ -71,10 +71,10 @@ COMMIT_NOTICE_S = 0.001
 PEER_RECEIVE_BYTES_MAX = 1 << 30
 """The largest message from another member, which may have a higher --max-request-bytes than this one."""
 
-PEER_SILENCE_S = 1.0
+PEER_PING_INTERVAL_S = 1.0
 """Time without traffic after which another member is pinged, so that a broken connection is noticed soon."""
 
-PEER_PATIENCE_S = 3.0
+PEER_PING_TIMEOUT_S = 3.0
 """How long a member may take to acknowledge the ping."""
 
 PEER_RETRY_S_MAX = 1.0
@@ -83,7 +83,7 @@ PEER_RETRY_S_MAX = 1.0
 PEER_SNAPSHOT_PIECE_BYTES = 1 << 20
 """Size of the pieces in which a snapshot is sent."""
 
-PEER_SNAPSHOT_SILENCE_S = 600.0
+PEER_SNAPSHOT_TIMEOUT_S = 600.0
 """Time limit for receiving one piece of a snapshot, and for storing the whole."""
 
 CATCH_UP_ENTRIES = 5000

@@ -16,15 +16,15 @@ from raftstore.errors import DiskFull
 from raftstore.raft.types import Entry, HardState, Index
 from raftstore.wal.wal import Wal
 
-QUICK_S = 0.003
+FAST_DISK_S = 0.003
 """A disk whose average synchronous write takes less than this is written on the event loop."""
-HICCUP_S = 0.005
+OUTLIER_CAP_S = 0.005
 """Any disk is occasionally slow: a longer write enters the average with this value, unless it is a stall."""
 STALL_S = 0.05
 """A write that takes longer than this is a stall and counts fully. The next dozens of writes then go to the thread."""
 SMALL_ENTRIES = 4
 SMALL_BYTES = 16 << 10
-LONE_BYTES = 256 << 10
+SINGLE_MEMBER_BYTES = 256 << 10
 """The largest write that a single-member cluster does on the event loop."""
 _WEIGHT = 1 / 16
 
@@ -58,10 +58,10 @@ class LogWriter:
         await self._submit(self._wal.trim, index)
 
     def _can_write_inline(self, entries: Sequence[Entry], log_start: Index | None) -> bool:
-        bytes_max = LONE_BYTES if self.alone else SMALL_BYTES
+        bytes_max = SINGLE_MEMBER_BYTES if self.alone else SMALL_BYTES
         return (
             not self._under_way
-            and self._expected_s < QUICK_S
+            and self._expected_s < FAST_DISK_S
             and log_start is None
             and (self.alone or len(entries) <= SMALL_ENTRIES)
             and sum([len(entry.data) for entry in entries]) <= bytes_max
@@ -72,7 +72,7 @@ class LogWriter:
         started = monotonic()
         self._wal.append(hard_state, entries, log_start)
         took_s = monotonic() - started
-        counted_s = took_s if took_s > STALL_S else min(took_s, HICCUP_S)
+        counted_s = took_s if took_s > STALL_S else min(took_s, OUTLIER_CAP_S)
         self._expected_s += _WEIGHT * (counted_s - self._expected_s)
 
     def _submit(self, work: Callable[..., None], *args: Any) -> "asyncio.Future[None]":

@@ -29,18 +29,18 @@ from protos.knarr import raft_pb2
 from raftstore import command, limits
 from raftstore.applier import Applier
 from raftstore.auth.identity import ANONYMOUS, CLUSTER, Identity
-from raftstore.checkpoints import Checkpoints, Room
+from raftstore.checkpoints import Checkpoints, DiskFullRetrier
 from raftstore.command import Kind
 from raftstore.config import Config
 from raftstore.driver import Driver
 from raftstore.errors import EtcdError, NotLeader, RequestTimeout, Stopped
-from raftstore.joining import find_members, find_origin
+from raftstore.joining import find_identity, find_members
 from raftstore.leaseclock import LeaseClock
 from raftstore.logwriter import LogWriter
 from raftstore.membership import encode_context
 from raftstore.mvcc.backend import Backend
-from raftstore.neighbours import Neighbours
-from raftstore.proposals import Answer, Proposals, complete
+from raftstore.neighbours import PeerTracker
+from raftstore.proposals import Proposals, ResultCallback, complete
 from raftstore.raft.confchange import ConfChange
 from raftstore.raft.message import Message, MsgProp, MsgSnap
 from raftstore.raft.node import Ready, Role
@@ -67,7 +67,7 @@ async def open_member(config: Config) -> AsyncIterator["Member"]:
     """
     with ExitStack() as resources:
         directory = await asyncio.to_thread(lock_directory, config.data_dir, resources)
-        owner = await find_origin(config, directory / "wal")
+        owner = await find_identity(config, directory / "wal")
         member = await asyncio.to_thread(Member, config, resources, directory, owner)
         if not member.born:
             for other in (await find_members(config)).members:
@@ -109,7 +109,7 @@ class Member:
         self.watches = WatchHub(self.store)
         self.replay = asyncio.Lock()
         """Allows only one watch stream per event loop iteration to replay history, since a thousand may need to."""
-        self.room = Room(config.data_dir)
+        self.room = DiskFullRetrier(config.data_dir)
         self.checkpoints = Checkpoints(self.state_machine, self._log, storage_thread, self.room)
         self.node = recover(config, self._wal, self.state_machine, lambda: self.checkpoints.latest)
         self._driver = Driver(self.node, self)
@@ -118,8 +118,8 @@ class Member:
         self.leases = LeaseClock(self.lessor, self.propose_here)
 
         self.identity = raft_pb2.Identity(cluster_id=self.cluster_id, member_id=self.id)
-        copy, notify = self.checkpoints.copy, self._driver.stir
-        self.neighbours = Neighbours(
+        copy, notify = self.checkpoints.copy, self._driver.notify
+        self.neighbours = PeerTracker(
             config, self.identity, self.node, self.state_machine, self._log, copy, notify, self.fail
         )
         self.peers = self.neighbours.peers
@@ -193,7 +193,7 @@ class Member:
         self.node.tick()
         self._reads.tick(self._ticks)
         self._proposals.tick()
-        self._driver.stir()
+        self._driver.notify()
         self.neighbours.delete_old_snapshots()
 
     def _is_idle(self) -> bool:
@@ -256,13 +256,13 @@ class Member:
         self.submit(kind, request, request.SerializeToString(), who, partial(complete, future))
         return await future
 
-    def submit(self, kind: Kind, request: Any, encoded: bytes, who: Identity, answer: Answer) -> None:
+    def submit(self, kind: Kind, request: Any, encoded: bytes, who: Identity, answer: ResultCallback) -> None:
         """Like ``propose``, without waiting: ``answer`` is called with the response or the error.
 
         ``encoded`` is the serialized ``request``.
         """
         self._proposals.enter(kind, request, encoded, who, answer)
-        self._driver.stir()
+        self._driver.notify()
 
     async def propose_here(self, kind: Kind, request: Any) -> Any:
         """Propose a request of the cluster itself, only if this member leads now. The entry is never forwarded.
@@ -272,7 +272,7 @@ class Member:
         self._check_leading()
         id = self._proposals.new_id()
         self.node.propose([command.encode(kind, id, request.SerializeToString(), CLUSTER)])
-        self._driver.stir()
+        self._driver.notify()
         return await self._proposals.expect(id, kind, request)
 
     async def propose_change(self, change: ConfChange, members: Sequence[pb.Member] = ()) -> list[pb.Member]:
@@ -283,7 +283,7 @@ class Member:
         self._check_leading()
         id = self._proposals.new_id()
         self.node.propose_conf_change(ConfChange(change.changes, change.transition, encode_context(id, members)))
-        self._driver.stir()
+        self._driver.notify()
         return await self._proposals.expect(id, None, None)
 
     def _check_leading(self) -> None:
@@ -307,7 +307,7 @@ class Member:
             raise Stopped("the member is stopping, or its disk is full")
         future = asyncio.get_running_loop().create_future()
         self._reads.add(future, self._ticks + self.config.request_timeout_ticks)
-        self._driver.stir()
+        self._driver.notify()
         await future
 
     @property
@@ -322,7 +322,7 @@ class Member:
 
     async def await_leader(self, id: MemberId) -> None:
         """Wait until this member sees ``id`` as the leader. Raises RequestTimeout."""
-        self._driver.stir()
+        self._driver.notify()
         try:
             async with asyncio.timeout(self.config.request_timeout_s):
                 while self.node.leader != id:
@@ -386,7 +386,7 @@ class Member:
             if self.peers.send(message):
                 continue
             if type(message) is MsgProp:
-                self._proposals.take_back(message)
+                self._proposals.requeue(message)
             elif type(message) is MsgSnap:
                 asyncio.get_running_loop().call_soon(self.neighbours.reported, message.to, False)
             else:
@@ -405,7 +405,7 @@ class Member:
         return None if attempt is None else self._finish_save(attempt, write)
 
     async def _finish_save(self, attempt: Awaitable[None], retry: Callable[[], Awaitable[None] | None]) -> None:
-        await self.room.until_written(attempt, retry, self._suspend)
+        await self.room.retry_until_written(attempt, retry, self._suspend)
         if self._suspended and not self._stopping:
             self._suspended = self.draining = False
             self._proposals.resume()
@@ -439,9 +439,9 @@ class Member:
         log.info("the leader changed", extra={"leader": f"{node.leader:x}", "term": node.term})
         if node.leader:
             self.leader_changes += 1
-            self._reads.ask_again()
+            self._reads.retry_requests()
             self._proposals.note_leader()
-            self._driver.stir()
+            self._driver.notify()
 
     def apply(self, entries: Sequence[Entry]) -> None:
         """See DriverHost."""
@@ -460,7 +460,7 @@ class Member:
             self.checkpoints.note_stored()
         self.watches.resync(before)
         self.neighbours.use_members()
-        self._proposals.installed_snapshot()
+        self._proposals.on_snapshot_installed()
         self._reads.applied(self.state_machine.applied_index)
         log.info("installed a snapshot", extra={"index": received.index, "revision": self.store.revision})
 

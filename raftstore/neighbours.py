@@ -10,7 +10,7 @@ from protos.knarr import raft_pb2
 from raftstore.config import Config
 from raftstore.errors import MemberRemoved
 from raftstore.logwriter import LogWriter
-from raftstore.peers import Peers, Surroundings
+from raftstore.peers import LinkContext, Peers
 from raftstore.raft.message import MsgSnap
 from raftstore.raft.node import Node
 from raftstore.raft.types import MemberId, Snapshot
@@ -19,7 +19,7 @@ from raftstore.recovery import REMOVED, check_name
 from raftstore.state_machine import StateMachine
 
 
-class Neighbours:
+class PeerTracker:
     """One member's view of the other members."""
 
     def __init__(
@@ -41,7 +41,7 @@ class Neighbours:
         self._log = log
         self._notify = stir
         self._fail = fail
-        context = Surroundings(config, identity, self._unreachable, self.on_removed, self.reported, copy)
+        context = LinkContext(config, identity, self._unreachable, self.on_removed, self.reported, copy)
         self.peers = Peers(context)
         self._discovered: dict[MemberId, pb.Member] = {}
         """Members that have contacted this one from peer URLs that its applied membership does not have yet."""

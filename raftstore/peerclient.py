@@ -20,9 +20,9 @@ from raftstore.config import PEER_URLS
 from raftstore.errors import LeaderChanged, LearnerNotReady, MemberNotFound, NoLeader, NotLeader, Unavailable
 from raftstore.server.errors import from_wire
 
-ANSWER_S = 3.0
+STATUS_TIMEOUT_S = 3.0
 """The timeout of a status request to a member."""
-GLANCE_S = 0.5
+STRAGGLER_WAIT_S = 0.5
 """How long to wait for the other members after the first has responded."""
 CHANGE_S = 10.0
 """How long the leader may take to make a change."""
@@ -90,7 +90,7 @@ class Members:
             for pending in asyncio.as_completed(tasks):
                 if await pending:
                     break
-            await asyncio.wait(tasks, timeout=GLANCE_S)  # only briefly, since lost hosts never respond
+            await asyncio.wait(tasks, timeout=STRAGGLER_WAIT_S)  # only briefly, since lost hosts never respond
             known = [view for task in tasks if task.done() and (view := task.result())]
         finally:
             for task in tasks:
@@ -107,9 +107,13 @@ class Members:
         """Return one member's member list and applied index."""
         try:
             stub = self._stub(url)
-            sender = pb.Identity(cluster_id=(await stub.Members(pb.MembersRequest(), timeout=ANSWER_S)).cluster_id)
-            probe = await stub.Probe(pb.ProbeRequest(sender=sender), timeout=ANSWER_S)
-            return await stub.Members(pb.MembersRequest(), timeout=ANSWER_S), probe.applied_index  # not older than that
+            sender = pb.Identity(
+                cluster_id=(await stub.Members(pb.MembersRequest(), timeout=STATUS_TIMEOUT_S)).cluster_id
+            )
+            probe = await stub.Probe(pb.ProbeRequest(sender=sender), timeout=STATUS_TIMEOUT_S)
+            return await stub.Members(
+                pb.MembersRequest(), timeout=STATUS_TIMEOUT_S
+            ), probe.applied_index  # not older than that
         except grpc.aio.AioRpcError:
             return None
 
@@ -136,7 +140,9 @@ class Members:
 
     async def _report_at(self, member: etcd.Member, url: str) -> Report | None:
         try:
-            response = await self._stub(url).Probe(pb.ProbeRequest(sender=self._sender, to=member.ID), timeout=ANSWER_S)
+            response = await self._stub(url).Probe(
+                pb.ProbeRequest(sender=self._sender, to=member.ID), timeout=STATUS_TIMEOUT_S
+            )
         except grpc.aio.AioRpcError:
             return None
         return Report(member, url, response.leader, response.term, response.applied_index)
@@ -148,7 +154,9 @@ class Members:
                 sender = pb.Identity(cluster_id=self._cluster_id, member_id=moved.member.ID)
                 request = pb.ProbeRequest(sender=sender, to=other.member.ID)
                 with suppress(grpc.aio.AioRpcError):
-                    await self._stub(other.url).Probe(request, timeout=ANSWER_S, metadata=[(PEER_URLS, moved.url)])
+                    await self._stub(other.url).Probe(
+                        request, timeout=STATUS_TIMEOUT_S, metadata=[(PEER_URLS, moved.url)]
+                    )
 
     async def add_learner(self, url: str) -> etcd.MemberAddResponse:
         """Add a learner that will listen at ``url``. Raises EtcdError."""

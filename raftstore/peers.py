@@ -24,12 +24,12 @@ from protos.knarr import raft_pb2 as pb
 from protos.knarr import raft_pb2_grpc as rpc
 from raftstore.config import PEER_URLS, Config
 from raftstore.limits import (
-    PEER_PATIENCE_S,
+    PEER_PING_INTERVAL_S,
+    PEER_PING_TIMEOUT_S,
     PEER_QUEUE_BYTES_MAX,
     PEER_RETRY_S_MAX,
-    PEER_SILENCE_S,
     PEER_SNAPSHOT_PIECE_BYTES,
-    PEER_SNAPSHOT_SILENCE_S,
+    PEER_SNAPSHOT_TIMEOUT_S,
 )
 from raftstore.raft.message import Message, MsgSnap
 from raftstore.raft.types import MemberId
@@ -47,8 +47,8 @@ _OPTIONS = [
     ("grpc.use_local_subchannel_pool", 1),
     ("grpc.min_reconnect_backoff_ms", 5_000),
     # Notice a network failure soon, and reconnect soon after it ends.
-    ("grpc.keepalive_time_ms", int(PEER_SILENCE_S * 1000)),
-    ("grpc.keepalive_timeout_ms", int(PEER_PATIENCE_S * 1000)),
+    ("grpc.keepalive_time_ms", int(PEER_PING_INTERVAL_S * 1000)),
+    ("grpc.keepalive_timeout_ms", int(PEER_PING_TIMEOUT_S * 1000)),
     ("grpc.http2.max_pings_without_data", 0),
 ]
 
@@ -63,7 +63,7 @@ def open_peer(config: Config, url: str) -> grpc.aio.Channel:
     return open_channel(url, config.peer_tls if url.startswith("https:") else None, _OPTIONS)
 
 
-async def answer_of(call: Awaitable[R]) -> R:
+async def await_peer_call(call: Awaitable[R]) -> R:
     """Await a unary call to a member. Raises AioRpcError, also if the stream to that member ends during the call.
 
     When the stream ends, its channel is closed, which cancels the call. The CancelledError would otherwise cancel the
@@ -89,7 +89,7 @@ class Traffic:
 
 
 @dataclass(frozen=True)
-class Surroundings:
+class LinkContext:
     """The functions that links need from their member."""
 
     config: Config
@@ -110,7 +110,7 @@ class Link:
 
     id: MemberId
     urls: tuple[str, ...]
-    around: Surroundings
+    around: LinkContext
     connected_at: float = 0.0
     """When the current stream was opened; 0 if there is none."""
     traffic: Traffic = field(default_factory=Traffic)
@@ -190,7 +190,7 @@ class Link:
             await rpc.RaftStub(channel).Probe(probe, timeout=_PROBE_TIMEOUT_S, metadata=metadata)
             tls = self.around.config.peer_tls if url.startswith("https:") else None
             async with asyncio.timeout(_PROBE_TIMEOUT_S):
-                stream = await open_stream(url, _STEP, tls, PEER_SILENCE_S, PEER_PATIENCE_S)
+                stream = await open_stream(url, _STEP, tls, PEER_PING_INTERVAL_S, PEER_PING_TIMEOUT_S)
             try:
                 stream.send(pb.StepRequest(sender=identity, to=self.id).SerializeToString())
                 self._channel, self._stream, self.connected_at = channel, stream, time.monotonic()
@@ -209,7 +209,7 @@ class Link:
         self._transfer = current = asyncio.current_task()
         arrived = False
         try:
-            arrived = await answer_of(self._stream_snapshot(message))
+            arrived = await await_peer_call(self._stream_snapshot(message))
         except (grpc.aio.AioRpcError, grpc.aio.UsageError, OSError) as err:
             log.warning("cannot send a snapshot", extra={"peer": f"{self.id:x}", "cause": str(err)})
         finally:
@@ -229,7 +229,7 @@ class Link:
                 await _write(call, header=head)
                 await self._write_data(call, file)
                 await call.done_writing()
-            async with asyncio.timeout(PEER_SNAPSHOT_SILENCE_S):
+            async with asyncio.timeout(PEER_SNAPSHOT_TIMEOUT_S):
                 await call
         log.info("sent a snapshot", extra={"peer": f"{self.id:x}", "bytes": size})
         return True
@@ -251,14 +251,14 @@ class Link:
 
 async def _write(call: Any, **part: Any) -> None:
     """Send one part of a snapshot. Raises TimeoutError if the member does not accept it in time."""
-    async with asyncio.timeout(PEER_SNAPSHOT_SILENCE_S):
+    async with asyncio.timeout(PEER_SNAPSHOT_TIMEOUT_S):
         await call.write(pb.SnapshotRequest(**part))
 
 
 class Peers:
     """The connections to all other members."""
 
-    def __init__(self, around: Surroundings) -> None:
+    def __init__(self, around: LinkContext) -> None:
         self._context = around
         self.links: dict[MemberId, Link] = {}
         self._traffic: dict[MemberId, Traffic] = {}

@@ -21,7 +21,7 @@ from raftstore.raft.errors import ProposalDropped
 from raftstore.raft.message import MsgProp
 from raftstore.raft.node import Node
 
-Answer = Callable[[Any], None]
+ResultCallback = Callable[[Any], None]
 """Called with the outcome of a proposal: a response or an EtcdError. Must not raise."""
 
 
@@ -31,7 +31,7 @@ class Waiter:
     __slots__ = ("answer", "deadline", "kind", "request", "term", "who")
 
     def __init__(
-        self, kind: Kind | None, request: Any, who: Identity, answer: Answer, deadline: int, term: int
+        self, kind: Kind | None, request: Any, who: Identity, answer: ResultCallback, deadline: int, term: int
     ) -> None:
         self.kind = kind
         self.request = request
@@ -67,7 +67,7 @@ class Proposals:
         self._next_id = (self._next_id + 1) & 0xFFFFFFFFFFFFFFFF
         return self._next_id
 
-    def enter(self, kind: Kind, request: Any, encoded: bytes, who: Identity, answer: Answer) -> None:
+    def enter(self, kind: Kind, request: Any, encoded: bytes, who: Identity, answer: ResultCallback) -> None:
         """Add a write, which ``offer`` will propose. ``encoded`` is the serialized ``request``.
 
         Raises Stopped, TooManyRequests, TooLarge.
@@ -117,7 +117,7 @@ class Proposals:
             except ProposalDropped as err:
                 self._waiting.pop(id).answer(err)
 
-    def take_back(self, message: MsgProp) -> None:
+    def requeue(self, message: MsgProp) -> None:
         """Take back proposals that were certainly not sent.
 
         They are proposed again at the next tick or for the next leader.
@@ -134,7 +134,7 @@ class Proposals:
 
     # -- failures ------------------------------------------------------------------------------------------------
 
-    def began_term(self, term: int) -> None:
+    def on_term_started(self, term: int) -> None:
         """Called when the empty entry with which a leader begins its term is applied.
 
         Writes proposed in earlier terms and not applied by now have been replaced, or are still being forwarded to a
@@ -146,7 +146,7 @@ class Proposals:
                 self.failed += 1
                 waiter.answer(LeaderChanged("the leader changed before the write was confirmed"))
 
-    def installed_snapshot(self) -> None:
+    def on_snapshot_installed(self) -> None:
         """Fail all proposed writes with an unknown outcome, since the snapshot may have skipped their entries."""
         for id, waiter in list(self._waiting.items()):
             if id not in self._new:

@@ -58,7 +58,7 @@ class Reads:
                 if not future.done():
                     future.set_result(None)
 
-    def ask_again(self) -> None:
+    def retry_requests(self) -> None:
         """Repeat all open requests, since after a change of leader their responses may never come."""
         for _, reads in self._requested.values():
             self._new += reads

@@ -120,7 +120,7 @@ def _claims(ops: Sequence[pb.RequestOp], keys: Sequence[bytes]) -> tuple[int, in
     puts = deletes = 0
     for op in ops:
         if op.HasField("request_delete_range"):
-            deletes |= _deleted(op.request_delete_range, keys)
+            deletes |= _deleted_keys(op.request_delete_range, keys)
     for op in ops:
         if op.HasField("request_txn"):
             then_puts, then_deletes = _claims(op.request_txn.success, keys)
@@ -136,7 +136,7 @@ def _claims(ops: Sequence[pb.RequestOp], keys: Sequence[bytes]) -> tuple[int, in
     return puts, deletes
 
 
-def _deleted(delete: pb.DeleteRangeRequest, keys: Sequence[bytes]) -> int:
+def _deleted_keys(delete: pb.DeleteRangeRequest, keys: Sequence[bytes]) -> int:
     """Which of ``keys`` the deletion covers. As in etcd, ``\\0`` is an ordinary range end here, so it covers none."""
     start = bisect_left(keys, delete.key)
     end = bisect_left(keys, delete.range_end or delete.key + b"\0")

@@ -21,7 +21,7 @@ class Sink(Protocol):
     def full(self) -> bool:
         """Whether the sink cannot take more events now."""
 
-    def deliver(self, watcher: "Watcher", events: "Encoded") -> None:
+    def deliver(self, watcher: "Watcher", events: "EncodedEvents") -> None:
         """Queue events after all those delivered before."""
 
     def lag(self, watcher: "Watcher") -> None:
@@ -31,7 +31,7 @@ class Sink(Protocol):
         """The watcher's next revision is compacted, and the watcher has been removed."""
 
 
-class Encoded:
+class EncodedEvents:
     """Encoded events, shared by all watchers that receive the same ones."""
 
     def __init__(self, events: Sequence[Event], prev_kv: bool) -> None:
@@ -134,7 +134,7 @@ class WatchHub:
         if not self._keys and not self._ranges:
             return
         for group, hits in self._match(events):
-            shared: dict[bool, Encoded] = {}
+            shared: dict[bool, EncodedEvents] = {}
             for watcher in list(group.watchers):
                 self._push(watcher, hits, shared)
 
@@ -170,7 +170,7 @@ class WatchHub:
         selected = watcher.select(missed) if missed else ()
         watcher.next_revision = reached + 1
         if selected:
-            watcher.sink.deliver(watcher, Encoded(selected, watcher.prev_kv))
+            watcher.sink.deliver(watcher, EncodedEvents(selected, watcher.prev_kv))
         self.add(watcher)
 
     def _match(self, events: Sequence[Event]) -> list[tuple[_Group, list[Event]]]:
@@ -184,7 +184,7 @@ class WatchHub:
                     hits.setdefault(group, []).append(event)
         return list(hits.items())
 
-    def _push(self, watcher: Watcher, hits: list[Event], shared: dict[bool, Encoded]) -> None:
+    def _push(self, watcher: Watcher, hits: list[Event], shared: dict[bool, EncodedEvents]) -> None:
         if watcher.sink.full():
             watcher.next_revision = max(watcher.next_revision, hits[0].kv.mod_revision)
             self.remove(watcher)
@@ -194,10 +194,10 @@ class WatchHub:
         if not selected:
             return
         if selected is not hits:
-            watcher.sink.deliver(watcher, Encoded(selected, watcher.prev_kv))
+            watcher.sink.deliver(watcher, EncodedEvents(selected, watcher.prev_kv))
             return
         if watcher.prev_kv not in shared:
-            shared[watcher.prev_kv] = Encoded(hits, watcher.prev_kv)
+            shared[watcher.prev_kv] = EncodedEvents(hits, watcher.prev_kv)
         watcher.sink.deliver(watcher, shared[watcher.prev_kv])
 
     def _join(self, watcher: Watcher) -> None:

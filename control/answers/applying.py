@@ -11,7 +11,7 @@ from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Any
 
 from control.answers.documents import json_text
-from control.answers.listing import directly
+from control.answers.listing import run_inline
 from control.api import errors
 from control.api.encode import to_json
 from control.api.kinds import by_message
@@ -27,7 +27,11 @@ CLIENT_SIDE_MANAGER = "kubectl-client-side-apply"
 
 
 async def apply_one(
-    client: Client, manifest: Manifest, mode: str, run: Callable[..., Awaitable[Any]] = directly, overwrite: bool = True
+    client: Client,
+    manifest: Manifest,
+    mode: str,
+    run: Callable[..., Awaitable[Any]] = run_inline,
+    overwrite: bool = True,
 ) -> tuple[Any, str]:
     """Apply one manifest; returns the result and what was done. ``mode`` is the value of ``--dry-run``.
 
@@ -40,7 +44,7 @@ async def apply_one(
     try:
         live = await client.get(type(obj), name, namespace=namespace)
     except errors.NotFound:
-        await run(remember, obj, manifest.document)
+        await run(set_last_applied, obj, manifest.document)
         obj.metadata.ClearField("resourceVersion")
         return (obj if mode == "client" else await client.create(obj, dry_run=mode == "server")), "created"
     patch, patch_type = await run(create_patch, manifest, live, overwrite)
@@ -71,7 +75,7 @@ def create_patch(manifest: Manifest, live: Any, overwrite: bool = True) -> tuple
     return patch, "strategic" if is_strategic else "merge"
 
 
-def remember(obj: Any, document: dict[str, Any] | None = None) -> None:
+def set_last_applied(obj: Any, document: dict[str, Any] | None = None) -> None:
     """Record the manifest in a new object, as if it had been applied. A generated object has no ``document``."""
     obj.metadata.annotations[LAST_APPLIED] = applied_text(configuration_of(obj, document or to_json(obj)))
 

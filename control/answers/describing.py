@@ -6,7 +6,7 @@ import time
 from typing import TYPE_CHECKING, Any
 
 from control.answers.happenings import events_about
-from control.answers.listing import directly, list_all
+from control.answers.listing import list_all, run_inline
 from control.api import errors
 from control.api.claims import used_by
 from control.api.describers.ingress import backends_of
@@ -25,8 +25,8 @@ if TYPE_CHECKING:
 NODE_LEASES = "kube-node-lease"
 
 
-async def description_of(
-    client: Client, kind: Kind, obj: Any, with_events: bool, run: Callable[..., Awaitable[Any]] = directly
+async def describe_object(
+    client: Client, kind: Kind, obj: Any, with_events: bool, run: Callable[..., Awaitable[Any]] = run_inline
 ) -> Lines:
     """The lines that describe an object. Reads related objects and events."""
     events = await events_about(client, obj, kind.kind) if with_events else None

@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from protos.k8s import core_v1_pb2 as core
 
 
-def happened(event: core.Event) -> tuple[int, int, str]:
+def event_sort_key(event: core.Event) -> tuple[int, int, str]:
     """Sort key: the time when an event last happened, then its name."""
     stamps: list[Any] = [event.lastTimestamp, event.series.lastObservedTime, event.eventTime, event.firstTimestamp]
     seconds, nanos = max(((stamp.seconds, stamp.nanos) for stamp in stamps), default=(0, 0))
@@ -32,4 +32,4 @@ async def events_about(client: Client, obj: Any, kind: str) -> list[core.Event]:
     uid = meta.annotations.get(MIRROR, meta.uid)  # events of a static pod are about itself, not its mirror
     selector = selector_for(kind, meta.name, meta.namespace, "" if kind == "Node" else uid)
     events = await list_all(client, by_name("events"), meta.namespace, field_selector=selector)
-    return sorted(events, key=happened)
+    return sorted(events, key=event_sort_key)

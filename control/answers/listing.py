@@ -15,7 +15,7 @@ page_size = ContextVar("page_size", default=500)
 """The number of objects per list request, which ``--chunk-size`` sets; 0 for no limit."""
 
 
-async def directly(function: Callable[..., Any], *args: Any) -> Any:
+async def run_inline(function: Callable[..., Any], *args: Any) -> Any:
     """Call a function inline. The apiserver passes ``knarr.offload.compute`` instead, to keep its event loop free."""
     return function(*args)
 

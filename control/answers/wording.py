@@ -9,19 +9,19 @@ FORCE_WARNING = (
 )
 
 
-def named(kind: Kind, name: str) -> str:
+def format_name(kind: Kind, name: str) -> str:
     """``pod/x``, ``deployment.apps/x``."""
     return f"{label_of(kind)}/{name}"
 
 
-def deleted(kind: Kind, name: str, is_forced: bool, name_only: bool, note: str = "") -> str:
+def format_deleted(kind: Kind, name: str, is_forced: bool, name_only: bool, note: str = "") -> str:
     """The line that a command prints for an object that it has deleted."""
     if name_only:
-        return named(kind, name)
+        return format_name(kind, name)
     return f'{label_of(kind)} "{name}" {"force deleted" if is_forced else "deleted"}{note}'
 
 
-def refusal(err: errors.ApiError) -> str:
+def format_api_error(err: errors.ApiError) -> str:
     """Format an API error."""
     if isinstance(err, errors.Unauthorized):
         return "error: You must be logged in to the server (Unauthorized)"

@@ -29,10 +29,10 @@ def _represent_text(dumper: Any, text: str) -> Any:
 
 
 def _represent_object(dumper: Any, data: dict[str, Any]) -> Any:
-    return dumper.represent_mapping("tag:yaml.org,2002:map", [(key, data[key]) for key in in_order(data)])
+    return dumper.represent_mapping("tag:yaml.org,2002:map", [(key, data[key]) for key in sort_keys(data)])
 
 
-def in_order(keys: Iterable[str]) -> list[str]:
+def sort_keys(keys: Iterable[str]) -> list[str]:
     """Keys as kubectl orders them: numbers in them by value, so ``a10`` comes after ``a2``."""
     keys = sorted(map(str, keys))
     return keys if all(map(str.isalpha, keys)) else sorted(keys, key=cmp_to_key(_compare))

@@ -9,9 +9,9 @@ import re
 from protos.k8s import core_v1_pb2 as core
 from protos.k8s.storage_v1_pb2 import CSIDriver
 
-OURS = re.compile(r"csi-[0-9a-f]{64}")
+MANAGED_NAME = re.compile(r"csi-[0-9a-f]{64}")
 """Matches the names of VolumeAttachments that the controller creates. Other attachments belong to their creator."""
-ON_NODE = "kubernetes.io/csi/"
+CSI_VOLUME_PREFIX = "kubernetes.io/csi/"
 OUT_OF_SERVICE = "node.kubernetes.io/out-of-service"
 """The taint of a node that is permanently shut down, and therefore uses no volumes."""
 
@@ -23,13 +23,13 @@ def attachment_name(driver: str, handle: str, node: str) -> str:
 
 def name_on_node(driver: str, handle: str) -> str:
     """The name of a volume in a node's ``status.volumesAttached`` and ``status.volumesInUse``."""
-    return f"{ON_NODE}{driver}^{handle}"
+    return f"{CSI_VOLUME_PREFIX}{driver}^{handle}"
 
 
 def attachment_of(name: str, node: str) -> str:
     """The VolumeAttachment name for a volume listed in a node's status; "" if it is not a CSI volume."""
-    driver, separator, handle = name.removeprefix(ON_NODE).partition("^")
-    return attachment_name(driver, handle, node) if separator and name.startswith(ON_NODE) else ""
+    driver, separator, handle = name.removeprefix(CSI_VOLUME_PREFIX).partition("^")
+    return attachment_name(driver, handle, node) if separator and name.startswith(CSI_VOLUME_PREFIX) else ""
 
 
 def needs_attachment(driver: CSIDriver | None) -> bool:

@@ -23,7 +23,7 @@ PROVISIONER = PROVISIONERS[0]
 PROVISIONED_BY = "pv.kubernetes.io/provisioned-by"
 BOUND = "pv.kubernetes.io/bind-completed"
 
-ONE_POD = "ReadWriteOncePod"
+READ_WRITE_ONCE_POD = "ReadWriteOncePod"
 """The access mode of a claim that only one pod may use at a time."""
 
 NODE_FIELD = "nodeName"
@@ -130,7 +130,7 @@ def has_provisioner(storage_class: StorageClass | None) -> bool:
     return storage_class is not None and storage_class.provisioner not in ("", NO_PROVISIONER)
 
 
-def is_provisioned_elsewhere(storage_class: StorageClass | None) -> bool:
+def has_external_provisioner(storage_class: StorageClass | None) -> bool:
     """Whether volumes of the class come from an external provisioner."""
     return storage_class is not None and storage_class.provisioner not in ("", NO_PROVISIONER, NODE_DISK)
 
@@ -147,7 +147,7 @@ def belongs_to(volume: core.PersistentVolume, claim: core.PersistentVolumeClaim)
     return name_matches and reference.uid in ("", claim.metadata.uid)
 
 
-def misfit(volume: core.PersistentVolume, claim: core.PersistentVolumeClaim) -> str:
+def mismatch_reason(volume: core.PersistentVolume, claim: core.PersistentVolumeClaim) -> str:
     """Why the claim cannot bind to the volume; "" if the volume is available and meets all requirements."""
     spec, requested = volume.spec, claim.spec
     if volume.metadata.HasField("deletionTimestamp"):
@@ -173,10 +173,12 @@ def misfit(volume: core.PersistentVolume, claim: core.PersistentVolumeClaim) -> 
 
 def fits(volume: core.PersistentVolume, claim: core.PersistentVolumeClaim) -> bool:
     """Whether the claim can bind to the volume."""
-    return not misfit(volume, claim)
+    return not mismatch_reason(volume, claim)
 
 
-def best(claim: core.PersistentVolumeClaim, volumes: Iterable[core.PersistentVolume]) -> core.PersistentVolume | None:
+def best_match(
+    claim: core.PersistentVolumeClaim, volumes: Iterable[core.PersistentVolume]
+) -> core.PersistentVolume | None:
     """The volume for the claim: one that is reserved for it, or else the smallest that fits."""
     candidates = [volume for volume in volumes if fits(volume, claim)]
     return min(
@@ -186,10 +188,10 @@ def best(claim: core.PersistentVolumeClaim, volumes: Iterable[core.PersistentVol
 
 def size(amounts: Mapping[str, Quantity]) -> int:
     """The bytes of storage in a list of resources."""
-    return quantity.whole(amounts["storage"].string) if "storage" in amounts else 0
+    return quantity.ceil_value(amounts["storage"].string) if "storage" in amounts else 0
 
 
-def reachable(volume: core.PersistentVolume, labels: Mapping[str, str], node: str) -> bool:
+def is_reachable(volume: core.PersistentVolume, labels: Mapping[str, str], node: str) -> bool:
     """Whether a node with these labels can mount the volume."""
     if not volume.spec.nodeAffinity.HasField("required"):
         return True

@@ -15,7 +15,7 @@ from zoneinfo import ZoneInfo
 
 from knarr.units import parse_duration
 
-NAMED = {
+MACROS = {
     "@yearly": "0 0 1 1 *",
     "@annually": "0 0 1 1 *",
     "@monthly": "0 0 1 * *",
@@ -46,10 +46,10 @@ class Field(NamedTuple):
 
     def number(self, text: str) -> int:
         """Parse a number or a name. Raises CronError."""
-        return self.first + self.names.index(text) if text in self.names else _whole(text)
+        return self.first + self.names.index(text) if text in self.names else _parse_int(text)
 
 
-def _whole(text: str) -> int:
+def _parse_int(text: str) -> int:
     if not re.fullmatch("[+-]?[0-9]{1,18}", text):
         raise CronError(f'failed to parse int from {text}: strconv.Atoi: parsing "{text}": invalid syntax')
     if int(text) < 0:
@@ -127,9 +127,9 @@ def parse(text: str, zone: str = "") -> Schedule:
     """Parse a schedule. ``zone`` is the name of its time zone in the IANA database. Raises CronError."""
     if text.startswith(EVERY):
         return Schedule(NEVER, NEVER, NEVER, NEVER, NEVER, False, every_s=_duration(text))
-    if text.startswith("@") and text not in NAMED:
+    if text.startswith("@") and text not in MACROS:
         raise CronError(f"unrecognized descriptor: {text}")
-    terms = NAMED.get(text, text).split()
+    terms = MACROS.get(text, text).split()
     if len(terms) != len(FIELDS):
         raise CronError(f"expected exactly {len(FIELDS)} fields, found {len(terms)}: [{' '.join(terms)}]")
     starred = any(STAR.fullmatch(term) for field in (terms[2], terms[4]) for term in field.split(","))
@@ -162,7 +162,7 @@ def _range(field: Field, term: str) -> range:
             last = field.number(highs[0].lower())
     if len(steps) > 1:
         raise CronError(f"too many slashes: {term}")
-    step = _whole(steps[0]) if steps else 1
+    step = _parse_int(steps[0]) if steps else 1
     if steps and not highs:
         last = field.last
     if first < field.first:

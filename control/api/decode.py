@@ -17,10 +17,10 @@ from control.api.scalars import DECODE, JSON, canonical, describe
 
 INT_BITS = {"int32": 31, "int64": 63}
 UNKNOWN = "unknown field"
-PRIVATE = "k8s.io.api.core.v1.Secret"
+SENSITIVE_TYPE = "k8s.io.api.core.v1.Secret"
 """The type whose values must not appear in errors, since errors go to terminals, logs and events."""
 TYPE = ("apiVersion", "kind")
-FAULTS_MAX = 100
+ERRORS_MAX = 100
 """The maximum number of errors, and of unknown fields, reported for one document."""
 SCHEMA_LEVELS = 40
 """How many schemas are nested as messages. Protobuf's parsers refuse more than 100 levels, and a schema takes two."""
@@ -92,7 +92,7 @@ class _Decoder:
         self.schemas = 0
 
     def fail(self, path: str, text: str) -> None:
-        if len(self.errors) < FAULTS_MAX:
+        if len(self.errors) < ERRORS_MAX:
             self.errors.append((path, text.partition(" (got ")[0].partition(", got ")[0] if self.private else text))
 
     def check_type(self, data: dict[str, JSON], target: Message, path: str) -> None:
@@ -107,7 +107,7 @@ class _Decoder:
     def fill(self, target: Any, data: JSON, path: str) -> None:
         """Decode ``data`` into ``target``."""
         fields = fields_of(target.DESCRIPTOR)
-        self.private = self.private or target.DESCRIPTOR.full_name == PRIVATE
+        self.private = self.private or target.DESCRIPTOR.full_name == SENSITIVE_TYPE
         if fields.special == "either":
             variant = next(field for field in fields.ordered if field.pointer is isinstance(data, dict))
             self._field(target, variant, data, path)
@@ -146,7 +146,7 @@ class _Decoder:
             return
         content = content_of(obj)
         if dropped := prune(content, kind.custom.schema):
-            self.unknown += [(path, UNKNOWN) for path in dropped[:FAULTS_MAX]]
+            self.unknown += [(path, UNKNOWN) for path in dropped[:ERRORS_MAX]]
             set_content(obj, content)
 
     def _fill_special(self, special: str, target: Any, data: JSON, path: str) -> None:
@@ -158,8 +158,8 @@ class _Decoder:
     def _member(self, target: Any, fields: Fields, key: str, value: JSON, path: str) -> None:
         entry = fields.members.get(key)
         if entry is None:
-            if len(self.unknown) < FAULTS_MAX and (key not in TYPE or not type_name(target)):
-                self.unknown.append((_join(path, key), _unknown(key, fields)))
+            if len(self.unknown) < ERRORS_MAX and (key not in TYPE or not type_name(target)):
+                self.unknown.append((_join(path, key), _unknown_field_error(key, fields)))
         elif value is not None:
             for inlined in entry[0]:
                 target = getattr(target, inlined)
@@ -236,7 +236,7 @@ class _Decoder:
         )
 
 
-def _text(value: JSON, scalar: str) -> str:
+def _string(value: JSON, scalar: str) -> str:
     if isinstance(value, str):
         return value
     raise ValueError(f"expected a string, got {describe(value)}")
@@ -275,7 +275,7 @@ def _bytes(value: JSON, scalar: str) -> bytes:
 
 
 _SCALARS: dict[str, Any] = {
-    "string": _text,
+    "string": _string,
     "bool": _boolean,
     "int32": _integer,
     "int64": _integer,
@@ -284,7 +284,7 @@ _SCALARS: dict[str, Any] = {
 }
 
 
-def _unknown(key: str, fields: Fields) -> str:
+def _unknown_field_error(key: str, fields: Fields) -> str:
     same = [name for name in fields.members if name.lower() == key.lower()]
     close = same or difflib.get_close_matches(key[:100], fields.members, n=1)
     return f"{UNKNOWN}, did you mean {close[0]}?" if close else UNKNOWN

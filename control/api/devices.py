@@ -52,7 +52,7 @@ def is_reserved(claim: "ResourceClaim", pod: core.Pod) -> bool:
     return any(user.uid == pod.metadata.uid for user in claim.status.reservedFor)
 
 
-def misplaced(claim: "ResourceClaim", pod: core.Pod) -> str:
+def ownership_error(claim: "ResourceClaim", pod: core.Pod) -> str:
     """An error if the claim was created from a template for another pod; otherwise ""."""
     owners = claim.metadata.ownerReferences
     if claim.metadata.annotations.get(POD_CLAIM) and all(owner.uid != pod.metadata.uid for owner in owners):

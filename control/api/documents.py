@@ -11,7 +11,7 @@ from typing import Any
 
 from google.protobuf.message import Message
 
-from control.api.decode import FAULTS_MAX, DecodeError, from_json
+from control.api.decode import ERRORS_MAX, DecodeError, from_json
 from control.api.encode import to_json
 from control.api.scalars import JSON, describe
 
@@ -186,7 +186,7 @@ def parse_json(text: str | bytes, duplicates: list[str] | None = None) -> JSON:
         raise DecodeError([("", f"not JSON: {err}")]) from err
     _check_surrogates(data, text)
     if duplicates is not None:
-        duplicates += [f'duplicate field "{path}"' for path in islice(_repeated_in(data, ""), FAULTS_MAX)]
+        duplicates += [f'duplicate field "{path}"' for path in islice(_repeated_in(data, ""), ERRORS_MAX)]
     return data
 
 

@@ -28,7 +28,7 @@ def to_json(message: Message) -> dict[str, JSON]:
     return {**head, **encode(message)}
 
 
-def neat(message: Message) -> dict[str, Any]:
+def without_managed_fields(message: Message) -> dict[str, Any]:
     """The JSON object without managedFields, which are meant for programs."""
     data = to_json(message)
     data.get("metadata", {}).pop("managedFields", None)

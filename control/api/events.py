@@ -33,7 +33,7 @@ def reference_to(obj: Any, field_path: str = "") -> core.ObjectReference:
     return reference
 
 
-def event_about(
+def new_event(
     reference: core.ObjectReference, type_: str, reason: str, message: str, at: float, component: str
 ) -> core.Event:
     """Build the first occurrence of an event that ``component`` reports about an object at time ``at``."""
@@ -48,4 +48,4 @@ def event_about(
 def scheduled(pod: core.Pod, node: str, at: float) -> core.Event:
     """Build the event that reports which node the scheduler has chosen for ``pod``."""
     message = f"Successfully assigned {pod.metadata.namespace}/{pod.metadata.name} to {node}"
-    return event_about(reference_to(pod), "Normal", SCHEDULED, message, at, pod.spec.schedulerName)
+    return new_event(reference_to(pod), "Normal", SCHEDULED, message, at, pod.spec.schedulerName)

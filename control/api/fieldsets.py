@@ -33,7 +33,9 @@ def union(one: Tree, other: Tree) -> Tree:
     """The fields that are in either set."""
     result = {key: node for key, node in one.items() if key not in other}
     for key, node in other.items():
-        result[key] = _node(has(one[key]) or has(node), union(_below(one[key]), _below(node))) if key in one else node
+        result[key] = (
+            _node(has(one[key]) or has(node), union(_children(one[key]), _children(node))) if key in one else node
+        )
     return result
 
 
@@ -44,7 +46,7 @@ def difference(one: Tree, other: Tree) -> Tree:
         if key not in other:
             result[key] = node
             continue
-        children = difference(_below(node), _below(other[key]))
+        children = difference(_children(node), _children(other[key]))
         is_member = has(node) and not has(other[key])
         if is_member or children:
             result[key] = _node(is_member, children)
@@ -55,7 +57,7 @@ def intersection(one: Tree, other: Tree) -> Tree:
     """The fields that are in both sets."""
     result: Tree = {}
     for key in one.keys() & other.keys():
-        children = intersection(_below(one[key]), _below(other[key]))
+        children = intersection(_children(one[key]), _children(other[key]))
         is_member = has(one[key]) and has(other[key])
         if is_member or children:
             result[key] = _node(is_member, children)
@@ -68,10 +70,10 @@ def paths(tree: Tree, prefix: str = "") -> Iterator[str]:
         path = prefix + _text(key)
         if has(node):
             yield path
-        yield from paths(_below(node), path)
+        yield from paths(_children(node), path)
 
 
-def _below(node: Tree) -> Tree:
+def _children(node: Tree) -> Tree:
     return {key: inner for key, inner in node.items() if key != SELF} if SELF in node else node
 
 

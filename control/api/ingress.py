@@ -35,7 +35,7 @@ def secrets_of(ingress: Ingress) -> set[tuple[str, str]]:
     return {(name, type_) for name, type_ in references if name}
 
 
-def certificate_faults(ingress: Ingress, secret_of: Callable[[str], Secret | None]) -> Iterator[tuple[str, str]]:
+def certificate_errors(ingress: Ingress, secret_of: Callable[[str], Secret | None]) -> Iterator[tuple[str, str]]:
     """Yield (name, problem) for each secret in ``spec.tls`` that the proxies cannot use. ``secret_of`` takes a key."""
     for name in dict.fromkeys(entry.secretName for entry in ingress.spec.tls if entry.secretName):
         if problem := certificate_problem(secret_of(f"{ingress.metadata.namespace}/{name}")):

@@ -42,7 +42,7 @@ def parse(text: str) -> Token | None:
     return Token(*match.groups()) if match else None
 
 
-def make() -> Token:
+def generate() -> Token:
     """Generate a new token."""
     return Token(*("".join(secrets.choice(ALPHABET) for _ in range(length)) for length in (6, 16)))
 

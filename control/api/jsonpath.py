@@ -67,10 +67,10 @@ def render(template: str, document: Any) -> str:
 
 def find(expression: str, document: Any) -> list[Any]:
     """The values of one expression, its braces and leading dot optional: ``.spec.x``, ``{.spec.x}``, ``spec.x``."""
-    return _one(expression).find(document, document)
+    return _parse_expression(expression).find(document, document)
 
 
-def _one(expression: str) -> Path:
+def _parse_expression(expression: str) -> Path:
     text = expression.strip()
     if text.startswith("{") and text.endswith("}"):
         text = text[1:-1].strip()

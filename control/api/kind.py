@@ -153,10 +153,10 @@ class Kind:
 @cache
 def load(reference: str) -> Any:
     """Import the object that a kind names as ``module:name``. For "", return a no-op function that returns ()."""
-    return resolve_name(reference) if reference else _nothing
+    return resolve_name(reference) if reference else _noop
 
 
-def _nothing(*args: object) -> tuple[()]:
+def _noop(*args: object) -> tuple[()]:
     return ()
 
 

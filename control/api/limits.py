@@ -14,7 +14,7 @@ Texts = Mapping[str, str]
 """A resource list with its quantities as strings."""
 
 
-def fill_in(pod: core.Pod, ranges: Iterable[core.LimitRange]) -> None:
+def apply_defaults(pod: core.Pod, ranges: Iterable[core.LimitRange]) -> None:
     """Give every container the default requests and limits that it does not set itself."""
     for item in _items(ranges, "Container"):
         for container in (*pod.spec.initContainers, *pod.spec.containers):
@@ -27,7 +27,7 @@ def fill_in(pod: core.Pod, ranges: Iterable[core.LimitRange]) -> None:
                         resources[name].CopyFrom(value)
 
 
-def refusals(obj: core.Pod | core.PersistentVolumeClaim, ranges: Iterable[core.LimitRange]) -> list[str]:
+def violations(obj: core.Pod | core.PersistentVolumeClaim, ranges: Iterable[core.LimitRange]) -> list[str]:
     """The reasons why ``ranges`` do not allow a pod or claim."""
     ranges = list(ranges)
     if isinstance(obj, core.PersistentVolumeClaim):

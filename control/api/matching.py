@@ -22,7 +22,7 @@ class Resource:
     namespaced: bool = True
 
 
-def concerns(rules: Iterable[RuleWithOperations], operation: str, resource: Resource) -> bool:
+def matches_rules(rules: Iterable[RuleWithOperations], operation: str, resource: Resource) -> bool:
     """Whether any rule matches an operation (CREATE, UPDATE, DELETE, CONNECT) on a resource."""
     return any(_matches_rule(rule, operation, resource) for rule in rules)
 
@@ -34,7 +34,7 @@ def _matches_rule(rule: RuleWithOperations, operation: str, resource: Resource) 
         and _matches_value(rule.rule.apiGroups, resource.group)
         and _matches_value(rule.rule.apiVersions, resource.version)
         and rule.rule.scope in ("", "*", scope)
-        and any(_names(pattern, resource) for pattern in rule.rule.resources)
+        and any(_matches_resource(pattern, resource) for pattern in rule.rule.resources)
     )
 
 
@@ -42,7 +42,7 @@ def _matches_value(patterns: Iterable[str], value: str) -> bool:
     return any(pattern in ("*", value) for pattern in patterns)
 
 
-def _names(pattern: str, resource: Resource) -> bool:
+def _matches_resource(pattern: str, resource: Resource) -> bool:
     """``pods``, ``pods/log``, ``pods/*``, ``*/scale``; ``*`` is everything but subresources, ``*/*`` everything."""
     if pattern == "*/*":
         return True
@@ -52,7 +52,7 @@ def _names(pattern: str, resource: Resource) -> bool:
     return subresource in ("*", resource.subresource) if slash else not resource.subresource
 
 
-def selects(hook: Any, objects: Iterable[Any], namespace_labels: Mapping[str, str] | None) -> bool:
+def matches_selectors(hook: Any, objects: Iterable[Any], namespace_labels: Mapping[str, str] | None) -> bool:
     """Whether the selectors of a webhook or policy match a request.
 
     ``objects`` are the new and the old object: one of them must match. ``namespace_labels`` is None for cluster-scoped

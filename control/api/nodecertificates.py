@@ -20,7 +20,7 @@ CLIENT, SERVING = "kubernetes.io/kube-apiserver-client-kubelet", "kubernetes.io/
 GROUP, PREFIX = "system:nodes", "system:node:"
 
 
-def make_key() -> "ec.EllipticCurvePrivateKey":
+def generate_key() -> "ec.EllipticCurvePrivateKey":
     """Generate a private key."""
     from cryptography.hazmat.primitives.asymmetric import ec
 
@@ -80,7 +80,7 @@ def host_name(text: str) -> "x509.GeneralName":
         return x509.DNSName(text)
 
 
-def is_for(certificate: "x509.Certificate", host: str) -> bool:
+def is_valid_for(certificate: "x509.Certificate", host: str) -> bool:
     """Whether the certificate is valid for ``host``."""
     from cryptography import x509
 
@@ -92,7 +92,7 @@ def is_for(certificate: "x509.Certificate", host: str) -> bool:
     return any(host_name(host) in alt_names for alt_names in names)
 
 
-def refusal(request: CertificateSigningRequest) -> str:
+def failure_reason(request: CertificateSigningRequest) -> str:
     """Why a request was denied or has failed. Empty if it was not."""
     failures = (condition for condition in request.status.conditions if condition.type in ("Denied", "Failed"))
     return next((condition.message or condition.reason for condition in failures), "")

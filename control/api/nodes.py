@@ -24,22 +24,22 @@ LEASE_NAMESPACE = "kube-node-lease"
 UPGRADE_LEASE = ("kube-system", "knarr-upgrade")
 """Namespace and name of the Lease that a host holds while it is being upgraded."""
 
-OURS = "-knarr"
+VERSION_SUFFIX = "-knarr"
 """The suffix of the version that knarr's kubelets report."""
 
 
-def is_ours(node: Node) -> bool:
+def runs_knarr_kubelet(node: Node) -> bool:
     """Whether the node runs knarr's kubelet, which speaks gRPC: it reports a knarr version, or no version yet."""
     version = node.status.nodeInfo.kubeletVersion
-    return not version or version.endswith(OURS)
+    return not version or version.endswith(VERSION_SUFFIX)
 
 
 def is_unrestricted(node: Node) -> bool:
     """Whether the node runs a version of knarr from before the node authorizer."""
-    return node.status.nodeInfo.kubeletVersion.endswith(OURS) and RESTRICTED not in node.metadata.annotations
+    return node.status.nodeInfo.kubeletVersion.endswith(VERSION_SUFFIX) and RESTRICTED not in node.metadata.annotations
 
 
-def administered_taints(node: Node) -> list[str]:
+def admin_taints(node: Node) -> list[str]:
     """The keys of the taints that administrators have set.
 
     A node with such taints cannot request its own deletion (``LEFT``), because it could rejoin without them.
@@ -53,10 +53,12 @@ def release_of(node: Node) -> str:
 
     Empty for knarr releases that do not report their version.
     """
-    return node.metadata.annotations.get(RELEASE) or ("" if is_ours(node) else node.status.nodeInfo.kubeletVersion)
+    return node.metadata.annotations.get(RELEASE) or (
+        "" if runs_knarr_kubelet(node) else node.status.nodeInfo.kubeletVersion
+    )
 
 
-def machine_of(node: Node) -> str:
+def host_address(node: Node) -> str:
     """The address at which other hosts reach the node's host. Empty if the node has not reported one."""
     internal = (address.address for address in node.status.addresses if address.type == "InternalIP")
     return node.metadata.annotations.get(MACHINE) or next(internal, "")

@@ -27,7 +27,7 @@ def regex(pattern: str) -> Any:
     return compiled
 
 
-def is_found(compiled: Any, text: str) -> bool:
+def has_match(compiled: Any, text: str) -> bool:
     """Whether a part of ``text`` matches. Raises PatternError if the search could take many seconds."""
     steps = compiled.programsize * len(text)
     if steps > STEPS_MAX:

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any, NamedTuple
 
 from control.api.references import containers_of
-from control.api.validation.faults import Faults
+from control.api.validation.faults import FieldErrors
 from control.api.validation.pod import APPARMOR
 from protos.k8s import core_v1_pb2 as core
 
@@ -64,7 +64,7 @@ def standard_of(labels: Mapping[str, str], mode: str) -> Standard:
     return Standard(level if level in LEVELS else "restricted", version if VERSION.fullmatch(version) else "latest")
 
 
-def validate_labels(new: Mapping[str, str], old: Mapping[str, str], errors: Faults) -> None:
+def validate_labels(new: Mapping[str, str], old: Mapping[str, str], errors: FieldErrors) -> None:
     """Report invalid levels and versions, unless the namespace already had them."""
     for mode in MODES:
         level, version = LABEL + mode, f"{LABEL}{mode}-version"
@@ -89,7 +89,7 @@ def violations(spec: core.PodSpec, standard: Standard, annotations: Mapping[str,
     return [*_apparmor_annotations(annotations), *violated]
 
 
-def _named(containers: Iterable[Any]) -> str:
+def _format_names(containers: Iterable[Any]) -> str:
     """``container "a"`` or ``containers "a", "b"``."""
     names = [f'"{container.name}"' for container in containers]
     return f"container{'s' if len(names) > 1 else ''} {', '.join(names)}"
@@ -105,7 +105,7 @@ def _host_namespaces(spec: core.PodSpec, containers: Containers) -> Iterator[str
 
 def _privileged(spec: core.PodSpec, containers: Containers) -> Iterator[str]:
     if bad := [container for container in containers if container.securityContext.privileged]:
-        yield f"privileged ({_named(bad)} must not set securityContext.privileged=true)"
+        yield f"privileged ({_format_names(bad)} must not set securityContext.privileged=true)"
 
 
 def _capabilities(spec: core.PodSpec, containers: Containers) -> Iterator[str]:
@@ -117,7 +117,7 @@ def _capabilities(spec: core.PodSpec, containers: Containers) -> Iterator[str]:
             name for container in bad for name in container.securityContext.capabilities.add
         } - DEFAULT_CAPABILITIES
         quoted = ", ".join(f'"{name}"' for name in sorted(added))
-        yield f"non-default capabilities ({_named(bad)} must not include {quoted} in securityContext.capabilities.add)"
+        yield f"non-default capabilities ({_format_names(bad)} must not include {quoted} in securityContext.capabilities.add)"
 
 
 def _host_paths(spec: core.PodSpec, containers: Containers) -> Iterator[str]:
@@ -130,7 +130,7 @@ def _host_ports(spec: core.PodSpec, containers: Containers) -> Iterator[str]:
     if bad:
         ports = sorted({port.hostPort for container in bad for port in container.ports if port.hostPort})
         word = f"hostPort{'s' if len(ports) > 1 else ''} {', '.join(map(str, ports))}"
-        yield f"hostPort ({_named(bad)} {'use' if len(bad) > 1 else 'uses'} {word})"
+        yield f"hostPort ({_format_names(bad)} {'use' if len(bad) > 1 else 'uses'} {word})"
 
 
 def _probe_hosts(spec: core.PodSpec, containers: Containers) -> Iterator[str]:
@@ -148,12 +148,15 @@ def _probe_hosts(spec: core.PodSpec, containers: Containers) -> Iterator[str]:
     if bad := [container for container in containers if hosts(container)]:
         used = sorted({host for container in bad for host in hosts(container)})
         word = f"probe or lifecycle host{'s' if len(used) > 1 else ''} {', '.join(used)}"
-        yield f"probe or lifecycle host ({_named(bad)} {'use' if len(bad) > 1 else 'uses'} {word})"
+        yield f"probe or lifecycle host ({_format_names(bad)} {'use' if len(bad) > 1 else 'uses'} {word})"
 
 
 def _host_process(spec: core.PodSpec, containers: Containers) -> Iterator[str]:
     bad = [container for container in containers if container.securityContext.windowsOptions.hostProcess]
-    subjects = [*(["pod"] if spec.securityContext.windowsOptions.hostProcess else []), *([_named(bad)] if bad else [])]
+    subjects = [
+        *(["pod"] if spec.securityContext.windowsOptions.hostProcess else []),
+        *([_format_names(bad)] if bad else []),
+    ]
     if subjects:
         yield f"hostProcess ({' and '.join(subjects)} must not set securityContext.windowsOptions.hostProcess=true)"
 
@@ -173,7 +176,7 @@ def _profiles(field: str, title: str) -> Callable[[core.PodSpec, Containers], It
     def check(spec: core.PodSpec, containers: Containers) -> Iterator[str]:
         subjects = ["pod"] if getattr(spec.securityContext, field).type == "Unconfined" else []
         bad = [container for container in containers if getattr(container.securityContext, field).type == "Unconfined"]
-        subjects += [_named(bad)] if bad else []
+        subjects += [_format_names(bad)] if bad else []
         if subjects:
             yield f'{title} ({" and ".join(subjects)} must not set securityContext.{field}.type to "Unconfined")'
 
@@ -182,7 +185,7 @@ def _profiles(field: str, title: str) -> Callable[[core.PodSpec, Containers], It
 
 def _proc_mount(spec: core.PodSpec, containers: Containers) -> Iterator[str]:
     if bad := [container for container in containers if container.securityContext.procMount not in ("", "Default")]:
-        yield f'procMount ({_named(bad)} must not set securityContext.procMount to "Unmasked")'
+        yield f'procMount ({_format_names(bad)} must not set securityContext.procMount to "Unmasked")'
 
 
 def _selinux(spec: core.PodSpec, containers: Containers) -> Iterator[str]:
@@ -211,7 +214,7 @@ def _escalation(spec: core.PodSpec, containers: Containers) -> Iterator[str]:
 
     if bad := [container for container in containers if can_escalate(container)]:
         yield (
-            f"allowPrivilegeEscalation != false ({_named(bad)} must set securityContext.allowPrivilegeEscalation=false)"
+            f"allowPrivilegeEscalation != false ({_format_names(bad)} must set securityContext.allowPrivilegeEscalation=false)"
         )
 
 
@@ -220,13 +223,15 @@ def _restricted_capabilities(spec: core.PodSpec, containers: Containers) -> Iter
     adds = [
         container for container in containers if set(container.securityContext.capabilities.add) - {"NET_BIND_SERVICE"}
     ]
-    problems = [f'{_named(missing_drop)} must set securityContext.capabilities.drop=["ALL"]'] if missing_drop else []
+    problems = (
+        [f'{_format_names(missing_drop)} must set securityContext.capabilities.drop=["ALL"]'] if missing_drop else []
+    )
     if adds:
         added = {name for container in adds for name in container.securityContext.capabilities.add} - {
             "NET_BIND_SERVICE"
         }
         quoted = ", ".join(f'"{name}"' for name in sorted(added))
-        problems.append(f"{_named(adds)} must not include {quoted} in securityContext.capabilities.add")
+        problems.append(f"{_format_names(adds)} must not include {quoted} in securityContext.capabilities.add")
     if problems:
         yield f"unrestricted capabilities ({'; '.join(problems)})"
 
@@ -246,7 +251,7 @@ def _non_root(spec: core.PodSpec, containers: Containers) -> Iterator[str]:
         return not (context.runAsNonRoot if context.HasField("runAsNonRoot") else pod_default)
 
     if bad := [container for container in containers if can_run_as_root(container)]:
-        subjects = f"pod or {_named(bad)}" if not pod_default else _named(bad)
+        subjects = f"pod or {_format_names(bad)}" if not pod_default else _format_names(bad)
         yield f"runAsNonRoot != true ({subjects} must set securityContext.runAsNonRoot=true)"
 
 
@@ -255,7 +260,7 @@ def _root_user(spec: core.PodSpec, containers: Containers) -> Iterator[str]:
         return bool(context.HasField("runAsUser") and context.runAsUser == 0)
 
     bad = [container for container in containers if is_root(container.securityContext)]
-    subjects = [*(["pod"] if is_root(spec.securityContext) else []), *([_named(bad)] if bad else [])]
+    subjects = [*(["pod"] if is_root(spec.securityContext) else []), *([_format_names(bad)] if bad else [])]
     if subjects:
         yield f"runAsUser=0 ({' and '.join(subjects)} must not set runAsUser=0)"
 
@@ -273,7 +278,7 @@ def _seccomp(spec: core.PodSpec, containers: Containers) -> Iterator[str]:
         )
     ]
     if bad:
-        subjects = f"pod or {_named(bad)}" if not pod_default else _named(bad)
+        subjects = f"pod or {_format_names(bad)}" if not pod_default else _format_names(bad)
         requirement = 'must set securityContext.seccompProfile.type to "RuntimeDefault" or "Localhost"'
         yield f"seccompProfile ({subjects} {requirement})"
 

@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 from control.api import quantity
 from protos.k8s import core_v1_pb2 as core
 
-OLD_LABELS = {
+DEPRECATED_LABELS = {
     "beta.kubernetes.io/arch": 'deprecated since v1.14; use "kubernetes.io/arch" instead',
     "beta.kubernetes.io/os": 'deprecated since v1.14; use "kubernetes.io/os" instead',
     "failure-domain.beta.kubernetes.io/region": 'deprecated since v1.17; use "topology.kubernetes.io/region" instead',
@@ -20,12 +20,12 @@ OLD_LABELS = {
     "node-role.kubernetes.io/master": 'use "node-role.kubernetes.io/control-plane" instead',
 }
 _SYSCTLS = 'non-functional in v1.11+; use the "sysctls" field instead'
-OLD_ANNOTATIONS = {
+DEPRECATED_ANNOTATIONS = {
     "scheduler.alpha.kubernetes.io/critical-pod": 'non-functional in v1.16+; use the "priorityClassName" field instead',
     "security.alpha.kubernetes.io/sysctls": _SYSCTLS,
     "security.alpha.kubernetes.io/unsafe-sysctls": _SYSCTLS,
 }
-OLD_VOLUMES = {
+DEPRECATED_VOLUMES = {
     "photonPersistentDisk": "deprecated in v1.11, non-functional in v1.16+",
     "gitRepo": "deprecated in v1.11",
     "scaleIO": "deprecated in v1.16, non-functional in v1.22+",
@@ -36,7 +36,7 @@ OLD_VOLUMES = {
     "cephfs": "deprecated in v1.28, non-functional in v1.31+",
     "rbd": "deprecated in v1.28, non-functional in v1.31+",
 }
-SHOWN = {"storageos": "storageOS"}
+DISPLAY_NAMES = {"storageos": "storageOS"}
 BYTES = ("memory", "ephemeral-storage")
 SECCOMP = 'non-functional in v1.27+; use the "seccompProfile" field instead'
 SECCOMP_POD = "seccomp.security.alpha.kubernetes.io/pod"
@@ -49,7 +49,7 @@ def of_pod(metadata: Any, spec: core.PodSpec, path: str = "") -> Iterator[str]:
     """The warnings for a pod, or for the template at ``path`` (which ends in a dot)."""
     annotations, at = f"{path}metadata.annotations", f"{path}spec"
     yield from _placement(spec, at)
-    yield from _named(annotations, metadata.annotations, OLD_ANNOTATIONS)
+    yield from _deprecated_keys(annotations, metadata.annotations, DEPRECATED_ANNOTATIONS)
     yield from _volumes(spec, at)
     yield from _duplicates(f"{at}.hostAliases", "ip", [alias.ip for alias in spec.hostAliases])
     secrets = [secret.name for secret in spec.imagePullSecrets]
@@ -74,7 +74,7 @@ def _containers(spec: core.PodSpec, at: str) -> Iterator[tuple[str, Any]]:
         yield f"{at}.ephemeralContainers[{index}]", ephemeral.ephemeralContainerCommon
 
 
-def _named(at: str, present: Iterable[str], old: Mapping[str, str]) -> Iterator[str]:
+def _deprecated_keys(at: str, present: Iterable[str], old: Mapping[str, str]) -> Iterator[str]:
     known = set(present)
     return (f"{at}[{name}]: {message}" for name, message in old.items() if name in known)
 
@@ -94,18 +94,18 @@ def fractions(at: str, resources: Mapping[str, Any], names: Iterable[str]) -> It
 
 
 def _placement(spec: core.PodSpec, at: str) -> Iterator[str]:
-    yield from _named(f"{at}.nodeSelector", spec.nodeSelector, OLD_LABELS)
+    yield from _deprecated_keys(f"{at}.nodeSelector", spec.nodeSelector, DEPRECATED_LABELS)
     node, required = f"{at}.affinity.nodeAffinity", spec.affinity.nodeAffinity
     for index, term in enumerate(required.requiredDuringSchedulingIgnoredDuringExecution.nodeSelectorTerms):
         path = f"{node}.requiredDuringSchedulingIgnoredDuringExecution.nodeSelectorTerms[{index}]"
-        yield from old_labels_of_term(path, term)
+        yield from deprecated_term_labels(path, term)
     for index, preferred in enumerate(required.preferredDuringSchedulingIgnoredDuringExecution):
         path = f"{node}.preferredDuringSchedulingIgnoredDuringExecution[{index}].preference"
-        yield from old_labels_of_term(path, preferred.preference)
+        yield from deprecated_term_labels(path, preferred.preference)
     for index, spread in enumerate(spec.topologySpreadConstraints):
         path = f"{at}.topologySpreadConstraints[{index}]"
-        if spread.topologyKey in OLD_LABELS:
-            yield f"{path}.topologyKey: {spread.topologyKey} is {OLD_LABELS[spread.topologyKey]}"
+        if spread.topologyKey in DEPRECATED_LABELS:
+            yield f"{path}.topologyKey: {spread.topologyKey} is {DEPRECATED_LABELS[spread.topologyKey]}"
         if not spread.HasField("labelSelector"):
             yield f"{path}.labelSelector: {NO_SELECTOR}"
     for name in ("podAffinity", "podAntiAffinity"):
@@ -119,11 +119,11 @@ def _placement(spec: core.PodSpec, at: str) -> Iterator[str]:
                 yield f"{term_path}.labelSelector: {NO_SELECTOR}"
 
 
-def old_labels_of_term(at: str, term: core.NodeSelectorTerm) -> Iterator[str]:
+def deprecated_term_labels(at: str, term: core.NodeSelectorTerm) -> Iterator[str]:
     """Warn about deprecated node labels."""
     for index, expression in enumerate(term.matchExpressions):
-        if expression.key in OLD_LABELS:
-            yield f"{at}.matchExpressions[{index}].key: {expression.key} is {OLD_LABELS[expression.key]}"
+        if expression.key in DEPRECATED_LABELS:
+            yield f"{at}.matchExpressions[{index}].key: {expression.key} is {DEPRECATED_LABELS[expression.key]}"
 
 
 # -- containers ----------------------------------------------------------------------------------------------------
@@ -201,7 +201,11 @@ class _Path(NamedTuple):
 def _volumes(spec: core.PodSpec, at: str) -> Iterator[str]:
     for index, volume in enumerate(spec.volumes):
         source, path = volume.volumeSource, f"{at}.volumes[{index}]"
-        yield from (f"{path}.{SHOWN.get(n, n)}: {message}" for n, message in OLD_VOLUMES.items() if source.HasField(n))
+        yield from (
+            f"{path}.{DISPLAY_NAMES.get(n, n)}: {message}"
+            for n, message in DEPRECATED_VOLUMES.items()
+            if source.HasField(n)
+        )
         if source.ephemeral.HasField("volumeClaimTemplate"):
             claim = source.ephemeral.volumeClaimTemplate.spec
             yield from of_claim_spec(claim, f"{path}.ephemeral.volumeClaimTemplate.spec")

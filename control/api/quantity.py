@@ -16,7 +16,7 @@ DECIMAL = {"n": -9, "u": -6, "m": -3, "": 0, "k": 3, "M": 6, "G": 9, "T": 12, "P
 BINARY = {"": 0, "Ki": 10, "Mi": 20, "Gi": 30, "Ti": 40, "Pi": 50, "Ei": 60}
 MAX = Fraction(2**63 - 1)
 NANO = Fraction(1, 10**9)
-KNOWN = 2048
+CACHE_SIZE = 2048
 """The number of cached quantities. The objects of a cluster reuse the same few values."""
 
 
@@ -24,7 +24,7 @@ class QuantityError(ValueError):
     """The value is not a valid quantity."""
 
 
-class Stringy(Protocol):
+class QuantityLike(Protocol):
     """The Quantity message."""
 
     string: str
@@ -35,7 +35,7 @@ def parse(value: str | int | float) -> Fraction:
     return _split(value)[0]
 
 
-def unlimited(text: str) -> Fraction:
+def parse_uncapped(text: str) -> Fraction:
     """The same as ``parse``, but only a binary quantity is capped. Raises QuantityError."""
     value, notation = _read(text)
     return parse(text) if notation == "binary" else value
@@ -46,12 +46,12 @@ def milli(value: str | int | float) -> int:
     return math.ceil(parse(value) * 1000)
 
 
-def whole(value: str | int | float) -> int:
+def ceil_value(value: str | int | float) -> int:
     """The value in units, rounded up: bytes of a memory quantity. Raises QuantityError."""
     return math.ceil(parse(value))
 
 
-@lru_cache(KNOWN, typed=True)
+@lru_cache(CACHE_SIZE, typed=True)
 def canonical(value: str | int | float) -> str:
     """The canonical text of a quantity given as text or number. Raises QuantityError."""
     return format_value(*_split(value))
@@ -72,12 +72,12 @@ def format_milli(value: int) -> str:
     return format_value(Fraction(value, 1000))
 
 
-def resource_value(resources: Mapping[str, Stringy], name: str) -> Fraction:
+def resource_value(resources: Mapping[str, QuantityLike], name: str) -> Fraction:
     """The value of one entry of a resource list (requests, limits, capacity), 0 when absent."""
     return parse(resources[name].string or "0") if name in resources else Fraction(0)
 
 
-@lru_cache(KNOWN, typed=True)
+@lru_cache(CACHE_SIZE, typed=True)
 def _split(value: str | int | float) -> tuple[Fraction, str]:
     exact, notation = _read(value if isinstance(value, str) else repr(value))
     return max(-MAX, min(exact, MAX)), notation

@@ -19,12 +19,12 @@ MEASURED = ("Pod", "Service", "PersistentVolumeClaim", "ResourceClaim")
 """Kinds that use more entries of a quota than their object count."""
 ALL_DEVICES = 32
 """The number of devices that a request for all devices counts as: the maximum that a claim can have."""
-MUST_BE_STATED = ("cpu", "memory")
+MUST_BE_SPECIFIED = ("cpu", "memory")
 CLAIM_SCOPE = "VolumeAttributesClass"
 """The only scope that selects claims. All others select pods."""
 
 
-def concerns(quota: core.ResourceQuota, kind: Kind) -> bool:
+def applies_to(quota: core.ResourceQuota, kind: Kind) -> bool:
     """Whether the quota may limit objects of ``kind``."""
     return kind.native in MEASURED or kind.plural in quota.spec.hard or f"count/{kind.resource}" in quota.spec.hard
 
@@ -63,7 +63,7 @@ def status_of(quota: core.ResourceQuota, used_amounts: Amounts) -> core.Resource
     return status
 
 
-def refusal(quota: core.ResourceQuota, obj: Any, others: Usage, kinds: Kinds = KNOWN, old: Any | None = None) -> str:
+def violation(quota: core.ResourceQuota, obj: Any, others: Usage, kinds: Kinds = KNOWN, old: Any | None = None) -> str:
     """Why ``obj`` may not be added to ``others``, or replace ``old``, which is among them; "" if it fits the quota."""
     if not _covers(quota, _scopes(obj)):
         return ""
@@ -144,7 +144,7 @@ def _unspecified(quota: core.ResourceQuota, obj: Any) -> list[str]:
     if not isinstance(obj, core.Pod) or has_pod_level(obj):
         return []
     missing = []
-    for name in sorted(name for name in quota.spec.hard if _unit(name) in MUST_BE_STATED):
+    for name in sorted(name for name in quota.spec.hard if _unit(name) in MUST_BE_SPECIFIED):
         part = "limits" if name.startswith("limits.") else "requests"
         container_names = [c.name for c in obj.spec.containers if _unit(name) not in getattr(c.resources, part)]
         missing += [f"{name} for: {','.join(container_names)}"] if container_names else []

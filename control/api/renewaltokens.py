@@ -12,12 +12,12 @@ from cryptography.x509.oid import ExtendedKeyUsageOID
 from knarr import jwt
 
 PREFIX, ALGORITHM = "knarr-renewal.", "ES256"
-LIFE_S = 300
+LIFETIME_S = 300
 
 
 def create(certificate: x509.Certificate, key: ec.EllipticCurvePrivateKey, now: float) -> str:
     """A token that proves possession of the key of ``certificate``."""
-    proof = jwt.encode({"exp": int(now) + LIFE_S}, jwt.Signer(ALGORITHM, key.public_key(), key))
+    proof = jwt.encode({"exp": int(now) + LIFETIME_S}, jwt.Signer(ALGORITHM, key.public_key(), key))
     return f"{PREFIX}{certificate.public_bytes(Encoding.DER).hex()}.{proof}"
 
 
@@ -31,5 +31,5 @@ def verify(token: str, ca: bytes, now: float) -> x509.Certificate | None:
     except (ValueError, TypeError, InvalidSignature, x509.InvalidVersion, x509.ExtensionNotFound):
         return None
     claims = jwt.decode(proof, jwt.Signer(ALGORITHM, certificate.public_key(), None), now)
-    is_fresh = claims is not None and claims["exp"] <= now + 2 * LIFE_S
+    is_fresh = claims is not None and claims["exp"] <= now + 2 * LIFETIME_S
     return certificate if is_fresh and ExtendedKeyUsageOID.CLIENT_AUTH in usages else None

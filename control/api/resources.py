@@ -12,15 +12,15 @@ HUGE_PAGES = "hugepages-"
 Amounts = dict[str, int]
 """Resource name to amount: millicores for cpu, units (bytes, devices) for the rest."""
 
-UNSTATED_CPU_MILLI = 100
-UNSTATED_MEMORY_BYTES = 200 << 20
+DEFAULT_CPU_MILLI = 100
+DEFAULT_MEMORY_BYTES = 200 << 20
 """The assumed requests of a container that sets none. The scheduler uses them to score nodes, not to filter them."""
 
 
 @lru_cache(8192)
 def amount(name: str, text: str) -> int:
     """Convert the text of a quantity to an amount of resource ``name``, rounded up."""
-    return quantity.milli(text or "0") if name == "cpu" else quantity.whole(text or "0")
+    return quantity.milli(text or "0") if name == "cpu" else quantity.ceil_value(text or "0")
 
 
 def amounts(resources: Mapping[str, Quantity]) -> Amounts:
@@ -92,12 +92,12 @@ def scoring_requests(pod: core.Pod) -> tuple[int, int]:
     """(millicores, bytes) that the pod is expected to use: requests, or an estimate for containers that set none."""
     if pod.spec.resources.requests:
         total, count = pod_requests(pod), len(pod.spec.containers)
-        return total.get("cpu", count * UNSTATED_CPU_MILLI), total.get("memory", count * UNSTATED_MEMORY_BYTES)
+        return total.get("cpu", count * DEFAULT_CPU_MILLI), total.get("memory", count * DEFAULT_MEMORY_BYTES)
     cpu = memory = 0
     for spec in pod.spec.containers:
         requests = amounts(spec.resources.requests)
-        cpu += requests.get("cpu", UNSTATED_CPU_MILLI)
-        memory += requests.get("memory", UNSTATED_MEMORY_BYTES)
+        cpu += requests.get("cpu", DEFAULT_CPU_MILLI)
+        memory += requests.get("memory", DEFAULT_MEMORY_BYTES)
     return cpu, memory
 
 

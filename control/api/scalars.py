@@ -34,7 +34,7 @@ def describe(value: JSON) -> str:
     return "null" if value is None else "a list" if isinstance(value, list) else "an object"
 
 
-def expect_text(value: JSON, expected: str) -> str:
+def expect_string(value: JSON, expected: str) -> str:
     """Return ``value`` if it is a string. Otherwise raise a ValueError that names what was ``expected``."""
     if not isinstance(value, str):
         raise ValueError(f"expected {expected} as a string, got {describe(value)}")
@@ -46,7 +46,7 @@ def _encode_time(message: Any) -> JSON:
 
 
 def _decode_time(value: JSON, message: Any) -> None:
-    message.seconds, _ = times.parse_rfc3339(expect_text(value, "a time"))
+    message.seconds, _ = times.parse_rfc3339(expect_string(value, "a time"))
 
 
 def _encode_microtime(message: Any) -> JSON:
@@ -54,7 +54,7 @@ def _encode_microtime(message: Any) -> JSON:
 
 
 def _decode_microtime(value: JSON, message: Any) -> None:
-    message.seconds, nanos = times.parse_rfc3339(expect_text(value, "a time"))
+    message.seconds, nanos = times.parse_rfc3339(expect_string(value, "a time"))
     message.nanos = nanos // 1000 * 1000
 
 
@@ -63,7 +63,7 @@ def _encode_duration(message: Any) -> JSON:
 
 
 def _decode_duration(value: JSON, message: Any) -> None:
-    message.duration = parse_duration(expect_text(value, "a duration"))
+    message.duration = parse_duration(expect_string(value, "a duration"))
 
 
 def _encode_quantity(message: Any) -> JSON:
@@ -143,14 +143,14 @@ def _compact(value: JSON, sort_keys: bool = False) -> bytes:
 
 def canonical(value: JSON) -> bytes:
     """JSON text that is the same for equal values: members are sorted, and integers have no decimal point."""
-    return _compact(_whole(value), sort_keys=True)
+    return _compact(_normalize_numbers(value), sort_keys=True)
 
 
-def _whole(value: JSON) -> JSON:
+def _normalize_numbers(value: JSON) -> JSON:
     if isinstance(value, dict):
-        return {str(key): _whole(item) for key, item in value.items()}
+        return {str(key): _normalize_numbers(item) for key, item in value.items()}
     if isinstance(value, list):
-        return [_whole(item) for item in value]
+        return [_normalize_numbers(item) for item in value]
     return int(value) if isinstance(value, float) and value.is_integer() and abs(value) < 2**63 else value
 
 

@@ -72,10 +72,10 @@ def _selectable_fields(kind: Kind) -> Fields:
     if kind.custom is None:
         return {**COMMON, **(load(kind.fields) if kind.fields else {})}
     paths = (field.jsonPath for field in kind.custom.version.selectableFields)
-    return {**COMMON, **{path.removeprefix("."): _at(path) for path in paths}}
+    return {**COMMON, **{path.removeprefix("."): _path_getter(path) for path in paths}}
 
 
-def _at(path: str) -> Callable[[Any], str]:
+def _path_getter(path: str) -> Callable[[Any], str]:
     from control.api import jsonpath
 
     def value(obj: Any) -> str:
@@ -93,11 +93,11 @@ def parse_for(kind: Kind, text: str) -> FieldSelector:
     known = _selectable_fields(kind)
     for name, _, _ in selector.terms:
         if name not in known:
-            raise SelectorError(_unknown(kind, name))
+            raise SelectorError(_unknown_field_error(kind, name))
     return selector
 
 
-def _unknown(kind: Kind, name: str) -> str:
+def _unknown_field_error(kind: Kind, name: str) -> str:
     """Kubernetes' message for an unknown field. It differs for kinds with fields of their own."""
     if kind.native == "Job":
         return f'field label "{name}" not supported for Job'

@@ -64,7 +64,7 @@ ATOM: Type = Type("atomic")
 ANY: Type = Type("any", lambda name: ANY)
 
 
-class BadItem(ValueError):
+class ItemKeyError(ValueError):
     """An item of a list has no unique key."""
 
 
@@ -157,14 +157,14 @@ def _keys(type_: Type, item: JSON) -> dict[str, JSON]:
     keys = {name: item.get(name, default) for name, default in type_.keys.items()} if isinstance(item, dict) else {}
     missing = [name for name in type_.keys if keys.get(name) is None]
     if missing:
-        raise BadItem(f"an item of a list needs {' and '.join(missing)}, which identifies it")
+        raise ItemKeyError(f"an item of a list needs {' and '.join(missing)}, which identifies it")
     return keys
 
 
 _compact = json.JSONEncoder(separators=(",", ":"), sort_keys=True, ensure_ascii=False).encode
 
 
-def _whole(type_: Type, parts: list[JSON], keys: list[str]) -> JSON:
+def _assemble(type_: Type, parts: list[JSON], keys: list[str]) -> JSON:
     if type_.kind in ("set", "list"):
         return parts
     return {key.removeprefix("f:"): part for key, part in zip(keys, parts, strict=True)}
@@ -175,7 +175,7 @@ def owned_by(type_: Type, value: JSON) -> Tree:
     tree: Tree = {}
     for key, inner, item in _parts(type_, value):
         if key in tree and type_.kind == "list":
-            raise BadItem(f"two items of a list have the same {' and '.join(type_.keys)}: {key.partition(':')[2]}")
+            raise ItemKeyError(f"two items of a list have the same {' and '.join(type_.keys)}: {key.partition(':')[2]}")
         children = {} if inner.kind == "atomic" else owned_by(inner, item)
         tree[key] = {SELF: {}, **children} if children and type_.kind != "struct" else children
     return tree
@@ -200,7 +200,7 @@ def merge(type_: Type, live: JSON, config: JSON) -> JSON:
     for key, inner, item in _in_order(old, new, desired):
         keys.append(key)
         parts.append(merge(inner, known[key], item) if key in desired and key in known else item)
-    return _whole(type_, parts, keys)
+    return _assemble(type_, parts, keys)
 
 
 def _in_order(old: list[Any], new: list[Any], desired: set[str]) -> list[Any]:
@@ -229,4 +229,4 @@ def remove(type_: Type, value: JSON, fields: Tree) -> JSON:
                 continue
         keys.append(key)
         parts.append(item)
-    return _whole(type_, parts, keys)
+    return _assemble(type_, parts, keys)

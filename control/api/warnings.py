@@ -104,7 +104,7 @@ def volume_warnings(volume: core.PersistentVolume, is_new: bool) -> Iterator[str
     if volume.spec.persistentVolumeReclaimPolicy == "Recycle":
         yield f"spec.persistentVolumeReclaimPolicy: {RECYCLE}"
     for index, term in enumerate(volume.spec.nodeAffinity.required.nodeSelectorTerms):
-        yield from podwarnings.old_labels_of_term(f"spec.nodeAffinity.required.nodeSelectorTerms[{index}]", term)
+        yield from podwarnings.deprecated_term_labels(f"spec.nodeAffinity.required.nodeSelectorTerms[{index}]", term)
 
 
 def _use_instead(annotation: str, since: str, field: str) -> str:

@@ -206,11 +206,11 @@ def _items(node: yaml.Node) -> list[yaml.Node]:
 
 def typed_at(nodes: list[yaml.Node], number: int, path: str) -> str | None:
     """The scalar at ``path`` (for example ``.spec.containers[0].name``) as it was typed, or None if there is none."""
-    node = _at(nodes[number], path) if number < len(nodes) else None
+    node = _node_at(nodes[number], path) if number < len(nodes) else None
     return str(node.value) if isinstance(node, yaml.ScalarNode) else None
 
 
-def _at(node: yaml.Node, path: str) -> yaml.Node | None:
+def _node_at(node: yaml.Node, path: str) -> yaml.Node | None:
     if not path:
         return node
     inner: list[tuple[str, yaml.Node]] = []
@@ -219,7 +219,7 @@ def _at(node: yaml.Node, path: str) -> yaml.Node | None:
     elif isinstance(node, yaml.SequenceNode):
         inner = [(f"[{index}]", item) for index, item in enumerate(node.value)]
     for step, item in inner:
-        if path.startswith(step) and (match := _at(item, path[len(step) :])) is not None:
+        if path.startswith(step) and (match := _node_at(item, path[len(step) :])) is not None:
             return match
     return None
 

@@ -19,16 +19,16 @@ from typing import TYPE_CHECKING
 from control.api import errors, quantity
 from control.apiserver.auth.authorization import authorize_path
 from control.apiserver.auth.issuer import read_issuer
-from control.apiserver.auth.revoked import admitted
+from control.apiserver.auth.revoked import require_not_revoked
 from control.apiserver.jobs.aggregatedroles import run_role_aggregation
 from control.apiserver.jobs.bootstrap import bootstrap
 from control.apiserver.jobs.definitions import run_definition_lifecycle
 from control.apiserver.jobs.exporting import run_export
 from control.apiserver.jobs.flowstatus import run_flow_status
-from control.apiserver.jobs.givens import run_givens
+from control.apiserver.jobs.givens import run_namespace_defaults
 from control.apiserver.jobs.namespaces import run_namespace_lifecycle
 from control.apiserver.jobs.policystatus import run_policy_status
-from control.apiserver.jobs.presence import Presence
+from control.apiserver.jobs.presence import EndpointReconciler
 from control.apiserver.jobs.quotas import run_quota_counting
 from control.apiserver.jobs.ranges import run_ranges
 from control.apiserver.jobs.tokensecrets import run_token_secrets
@@ -49,13 +49,13 @@ from control.apiserver.store.compaction import INTERVAL_S, Retention, run_compac
 from control.apiserver.store.conversion import ConvertingStorage
 from control.apiserver.store.feed import Feed
 from control.apiserver.store.identity import user_of_der
-from control.apiserver.store.sealing import read_sealer
-from control.apiserver.store.storage import UNSEALED
-from control.apiserver.store.webhookline import Line
-from control.apiserver.ui.serving import Authenticate, Page
+from control.apiserver.store.sealing import read_encryptor
+from control.apiserver.store.storage import NO_ENCRYPTION
+from control.apiserver.store.webhookline import WebhookClient
+from control.apiserver.ui.serving import Authenticate, WebUI
 from knarr.metrics import Text
-from knarr.rpc.measured import measured_server
-from knarr.rpc.measured import page as page_of
+from knarr.rpc.measured import metrics_server
+from knarr.rpc.measured import render_page as page_of
 from knarr.rpc.serving import TLS, running
 from knarr.rpc.tls import Reloading
 from knarr.units import duration_s
@@ -298,9 +298,9 @@ async def serve_options(options: Options, ready: asyncio.Event | None = None) ->
             write_objects(text, registry.feed)
 
         registry.metrics = partial(page_of, describe)
-        server = measured_server(describe, partial(_metrics_denial, registry.feed))
+        server = metrics_server(describe, partial(_metrics_denial, registry.feed))
         gateway, own_name = _gateway(options, registry, relay), f"{socket.gethostname()}/{options.listen}"
-        page = Page(options.ui_listen, gateway, registry.store, own_name) if options.ui_listen else None
+        page = WebUI(options.ui_listen, gateway, registry.store, own_name) if options.ui_listen else None
         add_ClusterServicer_to_server(Cluster(registry, relay, page), server)
         add_MaintenanceServicer_to_server(StoreStatus(registry, options.store_apart), server)
         insecure = [options.insecure_listen] if options.insecure_listen else []
@@ -326,7 +326,7 @@ async def serve_options(options: Options, ready: asyncio.Event | None = None) ->
 def _metrics_denial(feed: Feed, certificate: bytes) -> str:
     """The reason to deny access to the metrics on the gRPC port, which need the same permission as over HTTP."""
     try:
-        authorize_path(admitted(user_of_der(certificate), feed), "get", "/metrics", feed)
+        authorize_path(require_not_revoked(user_of_der(certificate), feed), "get", "/metrics", feed)
     except errors.ApiError as err:
         return err.message
     return ""
@@ -372,11 +372,11 @@ async def apiserver(options: Options) -> AsyncIterator[Registry]:
     """
     allocator = Allocator(options.service_cidr)
     signer = read_issuer(options.signing_key) if options.signing_key else None
-    sealer = read_sealer(options.encryption) if options.encryption else UNSEALED
+    sealer = read_encryptor(options.encryption) if options.encryption else NO_ENCRYPTION
     store = Client(options.store_endpoints, options.store_tls, namespace=options.store_prefix.encode())
     async with store as etcd, asyncio.TaskGroup() as tasks:
         feed = Feed(etcd, sealer)
-        webhook_client = Line(feed)
+        webhook_client = WebhookClient(feed)
         storage = ConvertingStorage(etcd, sealer, webhook_client)
         registry = VersionedRegistry(storage, feed, allocator, EventLeases(storage), signer)
         registry.store, registry.client_ca = etcd, options.tls.ca if options.tls else None
@@ -398,15 +398,15 @@ async def apiserver(options: Options) -> AsyncIterator[Registry]:
             background.append(tasks.create_task(run_flow_status(registry, registry.auditor.fairness), name="flows"))
         if signer and options.tls:
             ca = Reloading(options.tls, options.tls.ca.read_text)
-            background.append(tasks.create_task(run_givens(registry, ca.current), name="givens"))
+            background.append(tasks.create_task(run_namespace_defaults(registry, ca.current), name="givens"))
             background.append(tasks.create_task(run_token_secrets(registry, ca.current), name="token secrets"))
         background.append(tasks.create_task(run_ranges(registry), name="ranges"))
         if options.collector:
             background.append(tasks.create_task(run_export(registry, options.collector), name="traces"))
-        reconciler = Presence(etcd, registry, reachable(options.rest_listen))
+        reconciler = EndpointReconciler(etcd, registry, advertised_address(options.rest_listen))
         registry.leave = reconciler.leave
         await _bootstrap_with_retry(
-            registry, int(options.listen.rpartition(":")[2]), reachable(options.rest_listen), reconciler
+            registry, int(options.listen.rpartition(":")[2]), advertised_address(options.rest_listen), reconciler
         )
         background.append(tasks.create_task(reconciler.run(), name="presence"))
         try:
@@ -419,7 +419,7 @@ async def apiserver(options: Options) -> AsyncIterator[Registry]:
             await webhook_client.aclose()
 
 
-def reachable(listen: str) -> tuple[str, int] | None:
+def advertised_address(listen: str) -> tuple[str, int] | None:
     """Host and port of the first address of the HTTP API that pods can reach; None if there is none."""
     for address in filter(None, listen.split(",")):
         host, _, port = address.rpartition(":")
@@ -431,7 +431,7 @@ def reachable(listen: str) -> tuple[str, int] | None:
 
 
 async def _bootstrap_with_retry(
-    registry: Registry, port: int, for_pods: tuple[str, int] | None, reconciler: Presence
+    registry: Registry, port: int, for_pods: tuple[str, int] | None, reconciler: EndpointReconciler
 ) -> None:
     while True:
         try:

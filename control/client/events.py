@@ -13,15 +13,15 @@ from dataclasses import dataclass
 from typing import Any, NamedTuple
 
 from control.api import errors, times
-from control.api.events import event_about, reference_to
+from control.api.events import new_event, reference_to
 from control.client.client import Client
-from knarr.redaction import redacted
+from knarr.redaction import redact
 from protos.k8s import core_v1_pb2 as core
 
 log = logging.getLogger(__name__)
 
 QUEUE_MAX = 2000
-REMEMBERED_MAX = 4096
+CACHE_MAX = 4096
 NORMAL, WARNING = "Normal", "Warning"
 MESSAGE_MAX = 1024
 
@@ -83,7 +83,7 @@ class EventRecorder:
             self.dropped += 1
             return
         self._queue.append(
-            _QueuedEvent(reference, type_, reason, redacted(message)[:MESSAGE_MAX], time.time(), self._component)
+            _QueuedEvent(reference, type_, reason, redact(message)[:MESSAGE_MAX], time.time(), self._component)
         )
         self._wake.set()
 
@@ -116,12 +116,12 @@ class EventRecorder:
             return
         self._sent[recorded.identity] = _StoredEvent(event.metadata.namespace, event.metadata.name, event.count)
         self._sent.move_to_end(recorded.identity)
-        while len(self._sent) > REMEMBERED_MAX:
+        while len(self._sent) > CACHE_MAX:
             self._sent.popitem(last=False)
 
     async def _create(self, recorded: _QueuedEvent) -> core.Event:
         fields = (recorded.type, recorded.reason, recorded.message, recorded.at, recorded.component)
-        event = event_about(recorded.reference, *fields)
+        event = new_event(recorded.reference, *fields)
         if self._host:
             event.source.host = event.reportingInstance = self._host
         return await self._client.create(event)

@@ -23,9 +23,9 @@ READS = frozenset(
 )
 STREAMS = frozenset({"Exec", "Attach", "PortForward", "WatchTables"})
 """Streams that cannot be resumed on another server."""
-LOST = frozenset({"UNAVAILABLE", "CANCELLED", "INTERNAL", "UNKNOWN"})
+CONNECTION_LOST_CODES = frozenset({"UNAVAILABLE", "CANCELLED", "INTERNAL", "UNKNOWN"})
 """Status codes that indicate a lost connection, unless a server sent them."""
-PATIENCE_S = 3.0
+RETRY_TIMEOUT_S = 3.0
 """How long to retry while no server responds, in seconds."""
 PAUSE_S = 0.1
 CONNECT_S = 2.0
@@ -132,7 +132,7 @@ class Attempt:
             raise err
         if self._failures % len(self._servers._stubs):
             return
-        left_s = min(PATIENCE_S - (now - self._failed_at), self.left_s or PATIENCE_S)
+        left_s = min(RETRY_TIMEOUT_S - (now - self._failed_at), self.left_s or RETRY_TIMEOUT_S)
         if self._servers._pause is None or left_s < PAUSE_S:
             raise err
         await self._servers._pause(PAUSE_S)
@@ -142,7 +142,7 @@ def _is_lost(failure: CallFailed) -> bool:
     """Whether another server may succeed, because this one is unreachable or cannot use its store."""
     if DETAILS in failure.metadata:
         return failure.code in ("UNAVAILABLE", "DEADLINE_EXCEEDED")
-    return failure.code in LOST or failure.code == "DEADLINE_EXCEEDED"
+    return failure.code in CONNECTION_LOST_CODES or failure.code == "DEADLINE_EXCEEDED"
 
 
 class Stream:
@@ -209,7 +209,7 @@ class Duplex:
     async def _ensure_started(self) -> Any:
         if self._call is None:
             metadata = self._options.get("metadata", ())
-            await self._servers.Version(pb.VersionRequest(), timeout=PATIENCE_S, metadata=metadata)
+            await self._servers.Version(pb.VersionRequest(), timeout=RETRY_TIMEOUT_S, metadata=metadata)
             # Another task may have started the stream in the meantime.
             self._call = self._call or getattr(self._servers._stubs[self._servers._current](), self._name)(
                 **self._options

@@ -10,7 +10,9 @@ if TYPE_CHECKING:
 
     from protos.knarr import insight_pb2 as pb
 
-ONLY_HERE = "this cluster's API server does not support that: only knarr's own provides explanations and history"
+UNSUPPORTED_MESSAGE = (
+    "this cluster's API server does not support that: only knarr's own provides explanations and history"
+)
 
 
 class Insight(Calls):
@@ -19,7 +21,7 @@ class Insight(Calls):
     async def _ask(self, name: str, request: "Message") -> Any:
         method = getattr(self._stub, name, None)
         if method is None:
-            raise NotImplementedYet(ONLY_HERE)
+            raise NotImplementedYet(UNSUPPORTED_MESSAGE)
         return await self._call(method, request)
 
     async def moment(self, request: "pb.MomentRequest") -> "pb.Moment":

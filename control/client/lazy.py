@@ -6,7 +6,7 @@ from typing import Any
 from control.client.informer import Informer
 
 
-class Lazy:
+class LazyInformers:
     """Starts a group of informers together."""
 
     def __init__(self, *informers: Informer[Any]) -> None:

@@ -17,7 +17,7 @@ WORK_FACTOR = 5.0
 SWEEP_MIN = 1000
 
 
-class Pace:
+class KeyRateLimiter:
     """Tracks the budget of each key, as the time at which it will be full again."""
 
     def __init__(self) -> None:
@@ -28,11 +28,11 @@ class Pace:
         """Seconds until ``key`` may be processed; 0 for now."""
         return max(0.0, self._spent_until.get(key, now) - now - CREDIT_S)
 
-    def visited(self, key: str, now: float) -> None:
+    def charge_visit(self, key: str, now: float) -> None:
         """Charge ``key`` for being processed once."""
         self._spend(key, VISIT_S, now)
 
-    def worked(self, key: str, held_s: float, now: float) -> None:
+    def charge_work(self, key: str, held_s: float, now: float) -> None:
         """Charge ``key`` for blocking the event loop for ``held_s`` seconds."""
         self._spend(key, held_s * WORK_FACTOR, now)
 

@@ -58,7 +58,7 @@ class _Watchdog:
             raise HeldLoop
 
 
-_watch = _Watchdog()
+_watchdog = _Watchdog()
 
 
 class Turn:
@@ -72,13 +72,13 @@ class Turn:
     def __enter__(self) -> None:
         self._limited = threading.get_ident() == threading.main_thread().ident
         if self._limited:
-            if _watch.limit_s != STEP_CPU_S:
-                _watch.start()
-            self._before, _watch.ticks = _watch.ticks, 0
+            if _watchdog.limit_s != STEP_CPU_S:
+                _watchdog.start()
+            self._before, _watchdog.ticks = _watchdog.ticks, 0
 
     def __exit__(self, *_: object) -> None:
         if self._limited:
-            _watch.ticks = self._before
+            _watchdog.ticks = self._before
 
 
 class Steps(Generic[R]):

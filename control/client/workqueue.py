@@ -12,7 +12,7 @@ import asyncio
 import time
 from collections import deque
 
-from control.client.pace import Pace
+from control.client.pace import KeyRateLimiter
 
 BASE_DELAY_S, MAX_DELAY_S = 0.005, 60.0
 """The delay after a key's first failure, and the maximum delay, in seconds. The delay doubles with each failure."""
@@ -30,7 +30,7 @@ class WorkQueue:
         self._failures: dict[str, int] = {}
         self._timers: dict[str, asyncio.TimerHandle] = {}
         self._available = asyncio.Event()
-        self._pace = Pace()
+        self._pace = KeyRateLimiter()
         self.adds, self.retries = 0, 0
         """How many keys were queued, and how many of them after a failure."""
 
@@ -88,7 +88,7 @@ class WorkQueue:
         key = self._queue.popleft()
         self._dirty.discard(key)
         self._processing.add(key)
-        self._pace.visited(key, time.monotonic())
+        self._pace.charge_visit(key, time.monotonic())
         return key
 
     def done(self, key: str, held_s: float = 0.0) -> None:
@@ -96,7 +96,7 @@ class WorkQueue:
 
         ``held_s`` is how long the work blocked the event loop, in seconds. A larger value delays the key for longer.
         """
-        self._pace.worked(key, held_s, time.monotonic())
+        self._pace.charge_work(key, held_s, time.monotonic())
         self._processing.discard(key)
         if key in self._dirty:
             self._push(key)

@@ -25,7 +25,7 @@ class AccountController(Controller):
         super().__init__(env)
         self._ca = ca
         self._namespaces = env.informer(core.Namespace)
-        self._namespaces.add_handler(self.enqueue_either)
+        self._namespaces.add_handler(self.enqueue_object)
         env.informer(core.ServiceAccount).add_handler(self._changed)
         env.informer(core.ConfigMap).add_handler(self._changed)
 

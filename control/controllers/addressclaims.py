@@ -14,7 +14,7 @@ from protos.k8s.networking_v1_pb2 import IPAddress
 
 log = logging.getLogger(__name__)
 
-MANAGER, OURS = "ipaddress.kubernetes.io/managed-by", "load-balancer-controller"
+MANAGED_BY_LABEL, CONTROLLER_NAME = "ipaddress.kubernetes.io/managed-by", "load-balancer-controller"
 GRACE_S = 60.0
 """How long a service may have a claim on an address that its status does not show, seconds."""
 
@@ -31,7 +31,9 @@ class AddressClaims:
         if self._held.get(service.metadata.uid) == address:
             return True
         parent = {"resource": "services", "namespace": service.metadata.namespace, "name": service.metadata.name}
-        claim = IPAddress(metadata={"name": address, "labels": {MANAGER: OURS}}, spec={"parentRef": parent})
+        claim = IPAddress(
+            metadata={"name": address, "labels": {MANAGED_BY_LABEL: CONTROLLER_NAME}}, spec={"parentRef": parent}
+        )
         try:
             await self._client.create(claim)
         except errors.AlreadyExists:
@@ -47,7 +49,7 @@ class AddressClaims:
         self._held.pop(service.metadata.uid, None)
         try:
             claim = await self._client.get(IPAddress, address)
-            if _parent(claim) == meta.key(service) and claim.metadata.labels.get(MANAGER) == OURS:
+            if _parent(claim) == meta.key(service) and claim.metadata.labels.get(MANAGED_BY_LABEL) == CONTROLLER_NAME:
                 await self._client.delete(IPAddress, address, uid=claim.metadata.uid)
         except errors.NotFound:
             return
@@ -59,7 +61,7 @@ class AddressClaims:
             claim = await self._client.get(IPAddress, name)
             if claim.spec == desired.spec:
                 return True
-            if claim.metadata.labels.get(MANAGER) != OURS or await self._is_used(claim):
+            if claim.metadata.labels.get(MANAGED_BY_LABEL) != CONTROLLER_NAME or await self._is_used(claim):
                 return False
             await self._client.delete(IPAddress, name, uid=claim.metadata.uid)
             await self._client.create(desired)

@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 
 from control.api import claims, meta
 from control.api.attachments import (
-    OURS,
+    MANAGED_NAME,
     OUT_OF_SERVICE,
     attachment_name,
     attachment_of,
@@ -26,7 +26,7 @@ from protos.k8s.storage_v1_pb2 import CSIDriver, VolumeAttachment
 
 log = logging.getLogger(__name__)
 
-PATIENCE_S = 360.0
+MAX_WAIT_FOR_UNMOUNT_S = 360.0
 """How long a node that is not ready may keep a volume that it does not need, seconds. As in Kubernetes."""
 
 
@@ -76,7 +76,9 @@ def plan(
             attachment = VolumeAttachment(metadata={"name": name}, spec={"attacher": source.driver, "nodeName": node})
             attachment.spec.source.persistentVolumeName = volume.metadata.name
             attach.append(attachment)
-    surplus = [attachment for name, attachment in on_node.items() if name not in desired and OURS.fullmatch(name)]
+    surplus = [
+        attachment for name, attachment in on_node.items() if name not in desired and MANAGED_NAME.fullmatch(name)
+    ]
     held = {attachment_of(name, node) for name in mounted}
     left = [attachment.metadata.name for attachment in surplus if not meta.is_deleting(attachment)]
     return Plan(
@@ -194,7 +196,7 @@ class AttachmentController(Controller):
         for name in in_use:
             if node is not None and meta.condition_is(node.status.conditions, "Ready"):
                 self._overdue.pop(name, None)
-            elif (left := self._overdue.setdefault(name, now) + PATIENCE_S - now) <= 0:
+            elif (left := self._overdue.setdefault(name, now) + MAX_WAIT_FOR_UNMOUNT_S - now) <= 0:
                 late.append(name)
             else:
                 self.queue.add_after(key, left)

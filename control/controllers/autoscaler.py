@@ -9,10 +9,10 @@ from control.api.kinds import UnknownKind, by_kind
 from control.api.selectors import parse_labels
 from control.client import errors
 from control.controllers.controller import Controller, Environment
-from control.controllers.gauges import FOREIGN, read_values
-from control.controllers.lookups import selected
-from control.controllers.pacing import WORDS, History, settle
-from control.controllers.scaling import Proposal, Unmeasured, Values, propose
+from control.controllers.gauges import ADAPTER_METRIC_TYPES, read_values
+from control.controllers.lookups import list_selected
+from control.controllers.pacing import MESSAGES, History, apply_behavior
+from control.controllers.scaling import MetricUnavailable, Proposal, Values, propose
 from protos.k8s import autoscaling_v2_pb2 as autoscaling
 from protos.k8s import core_v1_pb2 as core
 from protos.k8s.autoscaling_v1_pb2 import Scale
@@ -30,7 +30,7 @@ class Decision(NamedTuple):
     replicas: int
     reason: str
     status: autoscaling.HorizontalPodAutoscalerStatus
-    troubles: Sequence[Unmeasured] = ()
+    troubles: Sequence[MetricUnavailable] = ()
 
 
 def decide(
@@ -40,7 +40,7 @@ def decide(
     usage: Mapping[str, PodMetrics],
     history: History,
     now: float,
-    values: Mapping[int, Values | Unmeasured] | None = None,
+    values: Mapping[int, Values | MetricUnavailable] | None = None,
 ) -> Decision:
     """Decide the replicas of a workload with this ``scale`` and these ``pods``. Adds the proposal to ``history``.
 
@@ -65,16 +65,16 @@ def decide(
     if replicas < spec.minReplicas:
         return Decision(spec.minReplicas, "Current number of replicas below Spec.MinReplicas", status)
     proposals: list[Proposal] = []
-    troubles: list[Unmeasured] = []
+    troubles: list[MetricUnavailable] = []
     del status.currentMetrics[:]
     for index, metric in enumerate(spec.metrics):
         measurements = (values or {}).get(index)
         try:
-            if isinstance(measurements, Unmeasured):
+            if isinstance(measurements, MetricUnavailable):
                 raise measurements
             proposals.append(propose(spec, metric, replicas, pods, usage, now, measurements))
             status.currentMetrics.append(proposals[-1].measured)
-        except Unmeasured as err:
+        except MetricUnavailable as err:
             troubles.append(err)
             status.currentMetrics.add()  # an empty entry keeps the others in step with spec.metrics
     highest = max(proposals, key=lambda proposal: proposal.replicas, default=None)
@@ -84,10 +84,12 @@ def decide(
         return Decision(replicas, "", status, troubles)
     message = f"the HPA was able to successfully calculate a replica count from {highest.metric}"
     _set_condition(status, "ScalingActive", True, "ValidMetricFound", message)
-    settled = settle(spec, replicas, highest.replicas, history, now)
+    settled = apply_behavior(spec, replicas, highest.replicas, history, now)
     history.proposals.append((now, highest.replicas))
-    _set_condition(status, "AbleToScale", True, settled.window, WORDS[settled.window])
-    _set_condition(status, "ScalingLimited", settled.limit != "DesiredWithinRange", settled.limit, WORDS[settled.limit])
+    _set_condition(status, "AbleToScale", True, settled.window, MESSAGES[settled.window])
+    _set_condition(
+        status, "ScalingLimited", settled.limit != "DesiredWithinRange", settled.limit, MESSAGES[settled.limit]
+    )
     reason = f"{highest.metric} above target" if settled.replicas > replicas else "All metrics below target"
     return Decision(settled.replicas, reason, status, troubles)
 
@@ -115,7 +117,7 @@ class AutoscalerController(Controller):
         self, old: autoscaling.HorizontalPodAutoscaler | None, new: autoscaling.HorizontalPodAutoscaler | None
     ) -> None:
         if old is None or new is None or old.spec != new.spec:  # ignore changes of the status, which is written here
-            self.enqueue_either(old, new)
+            self.enqueue_object(old, new)
 
     async def sync(self, key: str) -> None:
         """Evaluate autoscaler ``key``, and again after ``sync_s``."""
@@ -152,7 +154,7 @@ class AutoscalerController(Controller):
     ) -> autoscaling.HorizontalPodAutoscalerStatus:
         """Scale the target if necessary. Returns the status to report."""
         namespace, selector = autoscaler.metadata.namespace, parse_labels(scale.status.selector)
-        pods = selected(self.env.informer(core.Pod), namespace, selector)
+        pods = list_selected(self.env.informer(core.Pod), namespace, selector)
         usage = {
             pod_metrics.metadata.name: pod_metrics
             for pod_metrics in (await self.client.list(PodMetrics, namespace)).items
@@ -160,7 +162,7 @@ class AutoscalerController(Controller):
         values = {
             index: await read_values(self.client, namespace, metric, scale.status.selector)
             for index, metric in enumerate(autoscaler.spec.metrics)
-            if metric.type in FOREIGN
+            if metric.type in ADAPTER_METRIC_TYPES
         }
         now, before = self.env.now(), scale.spec.replicas
         # The current number counts as a first proposal, so that a new leader keeps it for the stabilization window.

@@ -28,7 +28,7 @@ class CertificateController(Controller):
         self._files = ca, key
         self._requests, self._nodes = env.informer(certificates.CertificateSigningRequest), env.informer(core.Node)
         self._services = env.informer(core.Service)
-        self._requests.add_handler(self.enqueue_either)
+        self._requests.add_handler(self.enqueue_object)
 
     async def sync(self, key: str) -> None:
         """Approve or deny a node's request, or sign an approved request."""

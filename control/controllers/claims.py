@@ -17,7 +17,7 @@ from protos.k8s.storage_v1_pb2 import StorageClass
 
 log = logging.getLogger(__name__)
 
-QUIET = ("WaitForFirstConsumer", "ExternalProvisioning", "FailedBinding")
+NORMAL_REASONS = ("WaitForFirstConsumer", "ExternalProvisioning", "FailedBinding")
 """Reasons of events that report waiting, not an error."""
 
 
@@ -39,9 +39,13 @@ def plan(
 ) -> Plan:
     """Plan the binding of ``claim``. ``reaches``: whether the node selected for its first pod can mount a volume."""
     if claim.spec.volumeName:
-        return _named(claim, next((v for v in volumes if v.metadata.name == claim.spec.volumeName), None))
+        return _plan_for_named_volume(
+            claim, next((v for v in volumes if v.metadata.name == claim.spec.volumeName), None)
+        )
     delayed = claims.waits_for_pod(storage_class) and claims.SELECTED_NODE not in claim.metadata.annotations
-    volume = claims.best(claim, (v for v in volumes if claims.belongs_to(v, claim) or (not delayed and reaches(v))))
+    volume = claims.best_match(
+        claim, (v for v in volumes if claims.belongs_to(v, claim) or (not delayed and reaches(v)))
+    )
     if volume is not None:
         return Plan(volume)
     if delayed:
@@ -49,7 +53,7 @@ def plan(
     return _plan_without_volume(claim.spec.storageClassName, storage_class)
 
 
-def _named(claim: core.PersistentVolumeClaim, volume: core.PersistentVolume | None) -> Plan:
+def _plan_for_named_volume(claim: core.PersistentVolumeClaim, volume: core.PersistentVolume | None) -> Plan:
     if volume is not None and (claims.belongs_to(volume, claim) or not volume.spec.HasField("claimRef")):
         return Plan(volume)
     name = claim.spec.volumeName
@@ -87,7 +91,7 @@ class ClaimController(Controller):
         self.claims.add_index("pending", lambda claim: [] if claims.is_bound(claim) else [""])
         self.volumes.add_index("claim", _claim_key)
         env.informer(core.Pod).add_index("claim", claims.keys_used_by)
-        self.claims.add_handler(self.enqueue_either)
+        self.claims.add_handler(self.enqueue_object)
         self.volumes.add_handler(self._volume_changed)
         self.classes.add_handler(lambda old, new: self._enqueue_pending())
         env.informer(core.Pod).add_handler(self._pod_changed)
@@ -132,7 +136,7 @@ class ClaimController(Controller):
         if actions.volume is not None or claim.spec.volumeName or not claims.has_data_source(claim):
             return actions
         if storage_class is None or storage_class.provisioner != claims.NODE_DISK:
-            if claims.is_provisioned_elsewhere(storage_class):
+            if claims.has_external_provisioner(storage_class):
                 return actions
             return Plan(None, "Pending", "ProvisioningFailed", "the claim has a data source, but no provisioner")
         try:
@@ -152,7 +156,7 @@ class ClaimController(Controller):
         name = claim.metadata.annotations.get(claims.SELECTED_NODE, "")
         node = self.nodes.get(name) if name else None
         labels = dict(node.metadata.labels) if node is not None else {}
-        return lambda volume: not name or claims.reachable(volume, labels, name)
+        return lambda volume: not name or claims.is_reachable(volume, labels, name)
 
     async def _carry_out(self, claim: core.PersistentVolumeClaim, actions: Plan) -> None:
         changed: core.PersistentVolumeClaim = meta.copy_of(claim)
@@ -167,17 +171,17 @@ class ClaimController(Controller):
             if claim.status.phase != "Bound":  # after an expansion, the kubelet reports the file system's new size
                 changed.status.capacity["storage"].CopyFrom(actions.volume.spec.capacity["storage"])
             is_small = claims.size(changed.status.capacity) < claims.size(claim.spec.resources.requests)
-            if is_small and claims.is_provisioned_elsewhere(storage_class):
+            if is_small and claims.has_external_provisioner(storage_class):
                 message = "waiting for an external controller to expand this PVC"
                 self.recorder.normal(claim, "ExternalExpanding", message)
         else:
-            if actions.reason == "ExternalProvisioning" and claims.is_provisioned_elsewhere(storage_class):
+            if actions.reason == "ExternalProvisioning" and claims.has_external_provisioner(storage_class):
                 assert storage_class is not None
                 for annotation in claims.PROVISIONERS:
                     changed.metadata.annotations[annotation] = storage_class.provisioner
                 if changed != claim:
                     changed = await self.client.update(changed)
-            record_event = self.recorder.normal if actions.reason in QUIET else self.recorder.warning
+            record_event = self.recorder.normal if actions.reason in NORMAL_REASONS else self.recorder.warning
             record_event(claim, actions.reason, actions.message)
         changed.status.phase = actions.phase
         if changed.status != claim.status:

@@ -14,7 +14,7 @@ from control.controllers.failures import (
     backoff_left,
     backoff_left_of_index,
     failures_before,
-    judge,
+    match_failure_policy,
     successor_annotations,
 )
 from control.controllers.owned import Claim, claim, pod_from
@@ -24,16 +24,16 @@ from control.controllers.tracking import (
     INDEXES_MAX,
     TRACKING,
     Tally,
-    awaits_end,
-    counted,
-    decided,
-    has_place,
+    decisive_condition,
+    has_valid_index,
     index_of,
     indexes_of,
     is_indexed,
     is_tracked,
     record,
+    releasable_pods,
     tally_of,
+    waits_for_termination,
 )
 from protos.k8s import batch_v1_pb2 as batch
 from protos.k8s import core_v1_pb2 as core
@@ -87,29 +87,29 @@ def reconcile(job: batch.Job, pods: Iterable[core.Pod], settled: bool, now: floa
     if verdict is not None:
         delete = tally.active if settled else ()
         uncounted = () if verdict.failed else filter(is_tracked, delete)
-        return Actions(claimed, [*counted(job, tally), *uncounted], (), delete, status)
+        return Actions(claimed, [*releasable_pods(job, tally), *uncounted], (), delete, status)
     predecessors = _predecessors(job, tally)
     held = {pod.metadata.uid for pod in predecessors.values()}
     delete = _pods_to_delete(job, tally) if settled else ()
-    free = [pod for pod in counted(job, tally) if pod.metadata.uid not in held]
+    free = [pod for pod in releasable_pods(job, tally) if pod.metadata.uid not in held]
     create, wait_s = _pods_to_create(job, tally, predecessors, now) if settled and not delete else ((), None)
     waits = [wait for wait in (wait_s, _deadline_left(job, now)) if wait is not None]
     return Actions(claimed, [*free, *filter(is_tracked, delete)], create, delete, status, min(waits, default=None))
 
 
-def is_ours(job: batch.Job) -> bool:
+def is_managed(job: batch.Job) -> bool:
     """Whether this controller runs the job. It does not run jobs that an older version stored without a selector."""
     return job.spec.managedBy in ("", CONTROLLER) and bool(job.spec.selector.ListFields())
 
 
-def finished(job: batch.Job) -> str:
+def finished_condition(job: batch.Job) -> str:
     """``Complete`` or ``Failed`` once the job has finished, otherwise ""."""
     return next((end for end in ("Complete", "Failed") if meta.condition_is(job.status.conditions, end)), "")
 
 
 def expires_in(job: batch.Job, now: float) -> float | None:
     """Seconds until a finished job is to be deleted, 0 or less when it has expired; None if it has no TTL."""
-    end = meta.find_condition(job.status.conditions, finished(job))
+    end = meta.find_condition(job.status.conditions, finished_condition(job))
     if end is None or not job.spec.HasField("ttlSecondsAfterFinished"):
         return None
     return float(end.lastTransitionTime.seconds + job.spec.ttlSecondsAfterFinished - now)
@@ -121,9 +121,9 @@ def expires_in(job: batch.Job, now: float) -> float | None:
 def decide(job: batch.Job, tally: Tally, settled: bool, now: float) -> Verdict | None:
     """The verdict in the job's conditions, or else that of the first matching rule; None while the job is undecided."""
     spec = job.spec
-    if (known := decided(job)) is not None:
+    if (known := decisive_condition(job)) is not None:
         return Verdict(known.type, known.reason, known.message)
-    for judgement in (judge(job, pod) for pod in tally.failed):
+    for judgement in (match_failure_policy(job, pod) for pod in tally.failed):
         if judgement.action == "FailJob":
             return Verdict("FailureTarget", "PodFailurePolicy", judgement.message)
     if tally.failed_total > spec.backoffLimit or _restarts_too_often(job, tally):
@@ -177,7 +177,7 @@ def _is_met(rule: batch.SuccessPolicyRule, completed: indexes.Indexes) -> bool:
 # -- pods --------------------------------------------------------------------------------------------------------
 
 
-def _wanted(job: batch.Job, tally: Tally) -> int:
+def _desired_active(job: batch.Job, tally: Tally) -> int:
     """How many pods should run. Without a number of completions, none is started after the first success."""
     if job.spec.suspend:
         return 0
@@ -193,17 +193,17 @@ def _pods_to_delete(job: batch.Job, tally: Tally) -> Sequence[core.Pod]:
     seen: set[int] = set()
     for pod in sorted(tally.active, key=lambda pod: deletion_rank(pod, 1), reverse=True):
         own = indexes_of([pod]) if is_indexed(job) else set()
-        (useful if is_tracked(pod) and has_place(job, pod) and not own & seen else useless).append(pod)
+        (useful if is_tracked(pod) and has_valid_index(job, pod) and not own & seen else useless).append(pod)
         seen |= own
-    return [*useless, *useful[_wanted(job, tally) :]][:BURST]
+    return [*useless, *useful[_desired_active(job, tally) :]][:BURST]
 
 
 def _pods_to_create(
     job: batch.Job, tally: Tally, predecessors: dict[int, core.Pod], now: float
 ) -> tuple[Sequence[core.Pod], float | None]:
     """The pods to create now, and the seconds until others may replace failed ones (None: none wait)."""
-    terminating = tally.ending if awaits_end(job) else ()
-    missing = min(_wanted(job, tally) - len(tally.active) - len(terminating), BURST)
+    terminating = tally.ending if waits_for_termination(job) else ()
+    missing = min(_desired_active(job, tally) - len(tally.active) - len(terminating), BURST)
     if missing <= 0:
         return (), None
     if not job.spec.HasField("backoffLimitPerIndex") and (wait_s := backoff_left(tally.pods, now)):
@@ -263,20 +263,22 @@ def _status(job: batch.Job, tally: Tally, verdict: Verdict | None, settled: bool
     if not job.spec.suspend and not status.HasField("startTime"):
         status.startTime.seconds = int(now)
     if verdict is not None:
-        _set(status, verdict.type, "True", verdict.reason, verdict.message, now)
+        _set_condition(status, verdict.type, "True", verdict.reason, verdict.message, now)
         if settled and not tally.active and not tally.ending and not any(map(is_tracked, tally.pods)):
-            _set(status, "Failed" if verdict.failed else "Complete", "True", verdict.reason, verdict.message, now)
+            _set_condition(
+                status, "Failed" if verdict.failed else "Complete", "True", verdict.reason, verdict.message, now
+            )
             if not verdict.failed:
                 status.completionTime.seconds = int(now)
     elif settled and job.spec.suspend:
-        _set(status, "Suspended", "True", "JobSuspended", "Job suspended", now)
+        _set_condition(status, "Suspended", "True", "JobSuspended", "Job suspended", now)
         status.ClearField("startTime")
     elif settled and meta.condition_is(status.conditions, "Suspended"):
-        _set(status, "Suspended", "False", "JobResumed", "Job resumed", now)
+        _set_condition(status, "Suspended", "False", "JobResumed", "Job resumed", now)
     return status
 
 
-def _set(status: batch.JobStatus, type_: str, value: str, reason: str, message: str, now: float) -> None:
+def _set_condition(status: batch.JobStatus, type_: str, value: str, reason: str, message: str, now: float) -> None:
     if meta.set_condition(status.conditions, type_, value, reason, message):
         condition = meta.find_condition(status.conditions, type_)
         assert condition is not None

@@ -25,7 +25,7 @@ from control.client import Client, Informer, WorkQueue, errors
 from control.client.events import EventRecorder
 from control.client.shared import SharedInformer
 from control.client.turns import Steps
-from control.controllers.lookups import Selecting
+from control.controllers.lookups import SelectorIndex
 from knarr import clock
 from protos.k8s import core_v1_pb2 as core
 from protos.k8s.meta_v1_pb2 import OwnerReference
@@ -75,7 +75,7 @@ class Environment:
 
     def services_of_pods(self, add: Callable[[str], None]) -> Callable[[core.Pod | None, core.Pod | None], None]:
         """A pod handler that calls ``add`` with the key of every service that selects the old or the new pod."""
-        services = Selecting(self.informer(core.Service), lambda service: from_labels(service.spec.selector))
+        services = SelectorIndex(self.informer(core.Service), lambda service: from_labels(service.spec.selector))
 
         def changed(old: core.Pod | None, new: core.Pod | None) -> None:
             for key in sorted(services.keys(old, new)):
@@ -146,7 +146,7 @@ class Controller(ABC):
         except errors.NotFound:
             log.debug("object was deleted before its owners were written", extra={"object": meta.describe(obj)})
 
-    def enqueue_either(self, old: Any, new: Any) -> None:
+    def enqueue_object(self, old: Any, new: Any) -> None:
         """An informer handler that queues the changed object itself."""
         self.queue.add(meta.key(new if new is not None else old))
 

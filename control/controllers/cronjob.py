@@ -7,7 +7,7 @@ from control.api import meta
 from control.client import errors
 from control.client.events import reference_to
 from control.controllers.controller import Controller, Environment
-from control.controllers.lookups import controlled
+from control.controllers.lookups import list_controlled
 from control.controllers.schedule import Actions, reconcile
 from protos.k8s import batch_v1_pb2 as batch
 
@@ -26,7 +26,7 @@ class CronJobController(Controller):
         self.owners, self.jobs = env.informer(batch.CronJob), env.informer(batch.Job)
         self._deleted: deque[str] = deque(maxlen=DELETED_MAX)
         """The uids of the jobs that this controller deleted last. They are not reported as missing."""
-        self.owners.add_handler(self.enqueue_either)
+        self.owners.add_handler(self.enqueue_object)
         self.jobs.add_handler(self._job_changed)
 
     def _job_changed(self, old: batch.Job | None, new: batch.Job | None) -> None:
@@ -53,7 +53,7 @@ class CronJobController(Controller):
 
     async def _jobs_of(self, owner: batch.CronJob) -> list[batch.Job]:
         """The jobs that ``owner`` controls. An active job missing from the cache is fetched: the cache may be stale."""
-        jobs = controlled(self.jobs, owner)
+        jobs = list_controlled(self.jobs, owner)
         known = {job.metadata.uid for job in jobs}
         for reference in (reference for reference in owner.status.active if reference.uid not in known):
             try:

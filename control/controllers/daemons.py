@@ -9,8 +9,8 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 
 from control.api import meta
-from control.controllers.owned import Claim, claim, pod_from, share
-from control.controllers.revisions import HASH_LABEL, Measure
+from control.controllers.owned import Claim, claim, pod_from, scaled_value
+from control.controllers.revisions import HASH_LABEL, PodChecker
 from control.scheduler.affinity import required_fits
 from control.scheduler.taints import NOT_READY, UNREACHABLE, UNSCHEDULABLE, untolerated
 from protos.k8s import apps_v1_pb2 as apps
@@ -47,7 +47,7 @@ class Actions:
 
 
 @dataclass
-class Place:
+class DaemonNode:
     """One node. ``should_run``: it should have a pod. ``may_continue``: an existing pod may keep running.
 
     ``pods``: its pods, oldest first, including those being deleted.
@@ -103,8 +103,8 @@ def reconcile(
         held_s: how long the failed pod of a node must not be replaced yet, seconds.
     """
     claimed = claim(owner, pods)
-    measure = Measure(mark, owner.spec.minReadySeconds, now)
-    places = survey(owner, nodes, claimed.mine)
+    measure = PodChecker(mark, owner.spec.minReadySeconds, now)
+    places = assess_nodes(owner, nodes, claimed.mine)
     status, look_again_s = _status(owner, places, measure)
     if not settled or meta.is_deleting(owner):
         return Actions(claimed, status=status, look_again_s=look_again_s)
@@ -123,7 +123,7 @@ def reconcile(
 # -- nodes -------------------------------------------------------------------------------------------------------
 
 
-def survey(owner: apps.DaemonSet, nodes: Iterable[core.Node], mine: Iterable[core.Pod]) -> list[Place]:
+def assess_nodes(owner: apps.DaemonSet, nodes: Iterable[core.Node], mine: Iterable[core.Pod]) -> list[DaemonNode]:
     """Every node with its pods, and also nodes that no longer exist but are named by a pod."""
     example = core.Pod(spec=owner.spec.template.spec)
     _add_tolerations(example.spec)
@@ -131,17 +131,17 @@ def survey(owner: apps.DaemonSet, nodes: Iterable[core.Node], mine: Iterable[cor
     for pod in sorted(mine, key=lambda p: (not p.spec.nodeName, p.metadata.creationTimestamp.seconds, p.metadata.name)):
         name = node_of(pod)
         if name not in places:  # the node is gone: podgc.py deletes the pods that ran there, this controller the rest
-            places[name] = Place(name, should_run=False, may_continue=bool(pod.spec.nodeName))
+            places[name] = DaemonNode(name, should_run=False, may_continue=bool(pod.spec.nodeName))
         places[name].pods.append(pod)
     return list(places.values())
 
 
-def _assess_node(example: core.Pod, node: core.Node) -> Place:
+def _assess_node(example: core.Pod, node: core.Node) -> DaemonNode:
     name, requested = node.metadata.name, example.spec.nodeName
     if requested not in ("", name) or not required_fits(example, node.metadata.labels, name):
-        return Place(name, should_run=False, may_continue=False)
+        return DaemonNode(name, should_run=False, may_continue=False)
     refused = untolerated(node.spec.taints, example.spec.tolerations, ("NoSchedule", "NoExecute"))
-    return Place(name, should_run=not refused, may_continue=all(taint.effect != "NoExecute" for taint in refused))
+    return DaemonNode(name, should_run=not refused, may_continue=all(taint.effect != "NoExecute" for taint in refused))
 
 
 def node_of(pod: core.Pod) -> str:
@@ -176,7 +176,7 @@ def _add_tolerations(spec: core.PodSpec) -> None:
 # -- pods --------------------------------------------------------------------------------------------------------
 
 
-def _sync_nodes(places: Iterable[Place], measure: Measure, surging: bool) -> tuple[list[str], list[core.Pod]]:
+def _sync_nodes(places: Iterable[DaemonNode], measure: PodChecker, surging: bool) -> tuple[list[str], list[core.Pod]]:
     """The names of nodes that lack a pod, and the pods to delete because they are misscheduled or duplicates."""
     create: list[str] = []
     delete: list[core.Pod] = []
@@ -187,12 +187,12 @@ def _sync_nodes(places: Iterable[Place], measure: Measure, surging: bool) -> tup
         if place.should_run and not (place.live if surging else place.pods):
             create.append(place.name)
         running = [pod for pod in place.live if not meta.pod_is_finished(pod)]
-        retained = _pair(running, measure) if surging else running[:1]
+        retained = _pods_to_keep(running, measure) if surging else running[:1]
         delete += [pod for pod in running if pod not in retained]
     return create, delete
 
 
-def _pair(running: Sequence[core.Pod], measure: Measure) -> list[core.Pod]:
+def _pods_to_keep(running: Sequence[core.Pod], measure: PodChecker) -> list[core.Pod]:
     """The pods of one node that stay: a new one, and also an old one until the new one is available."""
     new = next((pod for pod in running if measure.is_current(pod)), None)
     old = next((pod for pod in running if not measure.is_current(pod)), None)
@@ -201,14 +201,14 @@ def _pair(running: Sequence[core.Pod], measure: Measure) -> list[core.Pod]:
     return [pod for pod in (new, old) if pod is not None]
 
 
-def _surge(owner: apps.DaemonSet, places: Iterable[Place]) -> int:
+def _surge(owner: apps.DaemonSet, places: Iterable[DaemonNode]) -> int:
     """How many nodes may have a new pod beside the old one."""
     desired = sum(place.should_run for place in places)
-    return share(owner.spec.updateStrategy.rollingUpdate.maxSurge, desired)
+    return scaled_value(owner.spec.updateStrategy.rollingUpdate.maxSurge, desired)
 
 
 def _rolling_update(
-    owner: apps.DaemonSet, places: Sequence[Place], measure: Measure
+    owner: apps.DaemonSet, places: Sequence[DaemonNode], measure: PodChecker
 ) -> tuple[list[str], list[core.Pod]]:
     """Replace pods of earlier templates: unavailable ones immediately, the others as far as the limits allow."""
     eligible = [place for place in places if place.should_run]
@@ -220,7 +220,7 @@ def _rolling_update(
         in_progress = sum(len(place.live) > 1 for place in eligible)
         return [place.name for place in [*broken, *serving[: max(0, surge - in_progress)]]], []
     missing = sum(not any(measure.is_available(pod) for pod in place.live) for place in eligible)
-    max_unavailable = max(1, share(owner.spec.updateStrategy.rollingUpdate.maxUnavailable, len(eligible)))
+    max_unavailable = max(1, scaled_value(owner.spec.updateStrategy.rollingUpdate.maxUnavailable, len(eligible)))
     return [], [pod for place in [*broken, *serving[: max(0, max_unavailable - missing)]] for pod in place.live]
 
 
@@ -228,7 +228,7 @@ def _rolling_update(
 
 
 def _status(
-    owner: apps.DaemonSet, places: Sequence[Place], measure: Measure
+    owner: apps.DaemonSet, places: Sequence[DaemonNode], measure: PodChecker
 ) -> tuple[apps.DaemonSetStatus, float | None]:
     """The status, and in how many seconds the next ready pod becomes available (None: none will)."""
     desired = sum(place.should_run for place in places)

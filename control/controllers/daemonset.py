@@ -13,7 +13,7 @@ from protos.k8s import core_v1_pb2 as core
 log = logging.getLogger(__name__)
 
 
-class DaemonSets(RevisionedOwner):
+class DaemonSetController(RevisionedOwner):
     """Keeps a pod of every DaemonSet on each eligible node."""
 
     name = "daemonset"

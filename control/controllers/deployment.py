@@ -6,7 +6,7 @@ from control.api import meta
 from control.api.selectors import from_message
 from control.client import errors
 from control.controllers.controller import Controller, Environment
-from control.controllers.lookups import Selecting, controlled, selected
+from control.controllers.lookups import SelectorIndex, list_controlled, list_selected
 from control.controllers.rollout import DESIRED, REVISION, Actions, bounds, newest, orphans, reconcile
 from protos.k8s import apps_v1_pb2 as apps
 
@@ -22,8 +22,8 @@ class DeploymentController(Controller):
         super().__init__(env)
         self.deployments = env.informer(apps.Deployment)
         self.sets = env.informer(apps.ReplicaSet)
-        self._selectors = Selecting(self.deployments, lambda deployment: from_message(deployment.spec.selector))
-        self.deployments.add_handler(self.enqueue_either)
+        self._selectors = SelectorIndex(self.deployments, lambda deployment: from_message(deployment.spec.selector))
+        self.deployments.add_handler(self.enqueue_object)
         self.sets.add_handler(self._set_changed)
 
     def _set_changed(self, old: apps.ReplicaSet | None, new: apps.ReplicaSet | None) -> None:
@@ -42,12 +42,12 @@ class DeploymentController(Controller):
         deployment = self.deployments.get(key)
         if deployment is None:
             return
-        candidates = selected(self.sets, deployment.metadata.namespace, from_message(deployment.spec.selector))
+        candidates = list_selected(self.sets, deployment.metadata.namespace, from_message(deployment.spec.selector))
         if adopted := orphans(deployment, candidates):
             for rs in adopted:
                 await self.write_owners(rs, [*rs.metadata.ownerReferences, meta.owner_reference(deployment)])
             return  # the updates queue this deployment again
-        owned = controlled(self.sets, deployment)
+        owned = list_controlled(self.sets, deployment)
         actions = reconcile(deployment, owned, self.env.now())
         try:
             await self._apply(deployment, actions)

@@ -9,8 +9,8 @@ from control.api import meta
 from control.api.selectors import budget_selector
 from control.client import Informer, errors
 from control.controllers.controller import Controller, Environment
-from control.controllers.lookups import Selecting, selected
-from control.controllers.owned import share
+from control.controllers.lookups import SelectorIndex, list_selected
+from control.controllers.owned import scaled_value
 from protos.k8s import apps_v1_pb2 as apps
 from protos.k8s import core_v1_pb2 as core
 from protos.k8s import policy_v1_pb2 as policy
@@ -35,7 +35,7 @@ class Scale:
 ScaleOf = Callable[[core.Pod], Scale | None]
 
 
-class Unscaled(Exception):
+class NoScaleError(Exception):
     """A pod's controller has no replica count, which a percentage needs."""
 
 
@@ -46,7 +46,7 @@ def assess(
 
     ``scale_of`` returns None for a pod without a controller, which is not counted as expected. Raises NoScaleError.
     """
-    expected, desired = _wanted(budget.spec, pods, scale_of)
+    expected, desired = _expected_counts(budget.spec, pods, scale_of)
     status = policy.PodDisruptionBudgetStatus(
         observedGeneration=budget.metadata.generation, expectedPods=expected, desiredHealthy=desired
     )
@@ -63,15 +63,17 @@ def assess(
     return status, min((at.seconds + DELETION_S - now for at in status.disruptedPods.values()), default=None)
 
 
-def _wanted(spec: policy.PodDisruptionBudgetSpec, pods: Sequence[core.Pod], scale_of: ScaleOf) -> tuple[int, int]:
+def _expected_counts(
+    spec: policy.PodDisruptionBudgetSpec, pods: Sequence[core.Pod], scale_of: ScaleOf
+) -> tuple[int, int]:
     """(expected pods, required healthy pods)."""
     if _is_number(spec):
         return len(pods), spec.minAvailable.intVal
     scales = {scale.uid: scale.replicas for pod in pods if (scale := scale_of(pod)) is not None}
     expected = sum(scales.values())
     if spec.HasField("maxUnavailable"):
-        return expected, max(0, expected - share(spec.maxUnavailable, expected))
-    return expected, share(spec.minAvailable, expected)
+        return expected, max(0, expected - scaled_value(spec.maxUnavailable, expected))
+    return expected, scaled_value(spec.minAvailable, expected)
 
 
 def _is_number(spec: policy.PodDisruptionBudgetSpec) -> bool:
@@ -97,8 +99,8 @@ class DisruptionController(Controller):
             cls.DESCRIPTOR.name: env.informer(cls)
             for cls in (core.ReplicationController, apps.ReplicaSet, apps.Deployment, apps.StatefulSet)
         }
-        self._selecting = Selecting(self.budgets, budget_selector)
-        self.budgets.add_handler(self.enqueue_either)
+        self._selecting = SelectorIndex(self.budgets, budget_selector)
+        self.budgets.add_handler(self.enqueue_object)
         env.informer(core.Pod).add_handler(self._pod_changed)
 
     def _pod_changed(self, old: core.Pod | None, new: core.Pod | None) -> None:
@@ -110,12 +112,12 @@ class DisruptionController(Controller):
         budget = self.budgets.get(key)
         if budget is None:
             return
-        pods = selected(self.env.informer(core.Pod), budget.metadata.namespace, budget_selector(budget))
+        pods = list_selected(self.env.informer(core.Pod), budget.metadata.namespace, budget_selector(budget))
         changed: policy.PodDisruptionBudget = meta.copy_of(budget)
         try:
             status, requeue_after_s = assess(budget, pods, self._scale_of, self.env.now())
             changed.status.CopyFrom(status)
-        except Unscaled as err:
+        except NoScaleError as err:
             requeue_after_s = None
             changed.status.disruptionsAllowed = 0
             _set_condition(changed.status, False, "SyncFailed", str(err))
@@ -143,5 +145,7 @@ class DisruptionController(Controller):
             replicas = owner.spec.replicas if owner.spec.HasField("replicas") else 1
             scale, controlled = Scale(owner.metadata.uid, replicas), owner
         if scale is None and reference is not None:
-            raise Unscaled(f"{reference.kind} {reference.name}, which controls {pod.metadata.name}, has no replicas")
+            raise NoScaleError(
+                f"{reference.kind} {reference.name}, which controls {pod.metadata.name}, has no replicas"
+            )
         return scale

@@ -7,7 +7,7 @@ from control.api import meta
 from control.api.selectors import from_labels
 from control.client import errors
 from control.controllers.controller import Controller, Environment
-from control.controllers.lookups import selected
+from control.controllers.lookups import list_selected
 from control.controllers.serving import Ports, ports_of, serves
 from protos.k8s import core_v1_pb2 as core
 
@@ -77,13 +77,13 @@ class EndpointsController(Controller):
         self._deleted: set[str] = set()
         """The keys of deleted services whose Endpoints still exist."""
         self.services.add_handler(self._service_changed)
-        self.endpoints.add_handler(self.enqueue_either)
+        self.endpoints.add_handler(self.enqueue_object)
         self.pods.add_handler(env.services_of_pods(self.queue.add))
 
     def _service_changed(self, old: core.Service | None, new: core.Service | None) -> None:
         if old is not None and new is None:
             self._deleted.add(meta.key(old))
-        self.enqueue_either(old, new)
+        self.enqueue_object(old, new)
 
     async def sync(self, key: str) -> None:
         """Bring the Endpoints of service ``key`` up to date."""
@@ -93,7 +93,7 @@ class EndpointsController(Controller):
                 await self._remove(key, current)
             self._deleted.discard(key)
         elif service.spec.selector and service.spec.type != "ExternalName":
-            pods = selected(self.pods, service.metadata.namespace, from_labels(service.spec.selector))
+            pods = list_selected(self.pods, service.metadata.namespace, from_labels(service.spec.selector))
             await self._write(desired_endpoints(service, pods), current)
 
     async def _write(self, desired: core.Endpoints, current: core.Endpoints | None) -> None:

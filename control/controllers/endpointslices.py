@@ -12,7 +12,7 @@ from control.api import meta
 from control.api.selectors import from_labels
 from control.client import Client, errors
 from control.controllers.controller import Controller, Environment
-from control.controllers.lookups import selected
+from control.controllers.lookups import list_selected
 from control.controllers.serving import Ports, ports_of, serves
 from protos.k8s import core_v1_pb2 as core
 from protos.k8s import discovery_v1_pb2 as discovery
@@ -25,7 +25,7 @@ MANAGER = "endpointslice-controller.k8s.io"
 HEADLESS = "service.kubernetes.io/headless"
 ZONE = "topology.kubernetes.io/zone"
 ENDPOINTS_MAX = 100
-CLOSE = ("PreferClose", "PreferSameZone", "PreferSameNode")
+TOPOLOGY_AWARE = ("PreferClose", "PreferSameZone", "PreferSameNode")
 """Values of ``spec.trafficDistribution`` with which proxies prefer pods in their own zone. With the last one, they also
 prefer pods on their own node."""
 
@@ -50,7 +50,7 @@ def endpoint_of(service: core.Service, pod: core.Pod, zone: str = "") -> discove
         endpoint.nodeName = pod.spec.nodeName
     if zone:
         endpoint.zone = zone
-    if endpoint.conditions.ready and (distribution := service.spec.trafficDistribution) in CLOSE:
+    if endpoint.conditions.ready and (distribution := service.spec.trafficDistribution) in TOPOLOGY_AWARE:
         if zone:
             endpoint.hints.forZones.add(name=zone)
         if distribution == "PreferSameNode":
@@ -180,7 +180,7 @@ class EndpointSliceController(Controller):
         self.nodes = env.informer(core.Node)
         self.pods = env.informer(core.Pod)
         self.slices.add_index("service", _service_key)
-        self.services.add_handler(self.enqueue_either)
+        self.services.add_handler(self.enqueue_object)
         self.slices.add_handler(self._slice_changed)
         self.pods.add_handler(env.services_of_pods(self.queue.add))
 
@@ -194,7 +194,7 @@ class EndpointSliceController(Controller):
         slices = self.slices.by_index("service", key)
         if service is None or meta.is_deleting(service) or not service.spec.selector:
             return
-        pods = selected(self.pods, service.metadata.namespace, from_labels(service.spec.selector))
+        pods = list_selected(self.pods, service.metadata.namespace, from_labels(service.spec.selector))
         nodes = filter(None, map(self.nodes.get, {pod.spec.nodeName for pod in pods}))
         zones = {node.metadata.name: node.metadata.labels.get(ZONE, "") for node in nodes}
         await execute(self.client, plan_slices(service, pods, slices, zones))

@@ -16,7 +16,7 @@ IGNORED_FAILURES = "batch.kubernetes.io/job-index-ignored-failure-count"
 """Annotations of an index's pod: how many pods failed before it, and how many more the failure policy ignored."""
 
 
-class Judgement(NamedTuple):
+class PolicyMatch(NamedTuple):
     """The failure policy's action for a pod (Count, Ignore, FailIndex or FailJob), and the reason in ``message``."""
 
     action: str
@@ -28,13 +28,13 @@ class Judgement(NamedTuple):
         return self.action != "Ignore"
 
 
-def judge(job: batch.Job, pod: core.Pod) -> Judgement:
+def match_failure_policy(job: batch.Job, pod: core.Pod) -> PolicyMatch:
     """Apply the first rule that matches a failed pod. If none does, the failure counts."""
     for index, rule in enumerate(job.spec.podFailurePolicy.rules):
-        cause = _match_exit_code(rule.onExitCodes, pod) if rule.HasField("onExitCodes") else _condition(rule, pod)
+        cause = _match_exit_code(rule.onExitCodes, pod) if rule.HasField("onExitCodes") else _match_condition(rule, pod)
         if cause:
-            return Judgement(rule.action, f"{cause} matching {rule.action} rule at index {index}")
-    return Judgement("Count")
+            return PolicyMatch(rule.action, f"{cause} matching {rule.action} rule at index {index}")
+    return PolicyMatch("Count")
 
 
 def _match_exit_code(requirement: batch.PodFailurePolicyOnExitCodesRequirement, pod: core.Pod) -> str:
@@ -46,7 +46,7 @@ def _match_exit_code(requirement: batch.PodFailurePolicyOnExitCodesRequirement, 
     return ""
 
 
-def _condition(rule: batch.PodFailurePolicyRule, pod: core.Pod) -> str:
+def _match_condition(rule: batch.PodFailurePolicyRule, pod: core.Pod) -> str:
     for pattern in rule.onPodConditions:
         condition = meta.find_condition(pod.status.conditions, pattern.type)
         if condition is not None and condition.status == pattern.status:
@@ -54,7 +54,7 @@ def _condition(rule: batch.PodFailurePolicyRule, pod: core.Pod) -> str:
     return ""
 
 
-def ended_at(pod: core.Pod) -> float:
+def finished_at(pod: core.Pod) -> float:
     """When the pod's last container exited; if that is unknown, when it became unready, was deleted or was created."""
     ends = [container.state.terminated.finishedAt.seconds for container in pod.status.containerStatuses]
     if ends and all(ends):
@@ -72,18 +72,18 @@ def backoff_left(pods: Sequence[core.Pod], now: float) -> float:
 
     Deleted pods do not count, because they did not fail by themselves.
     """
-    last_success = max((ended_at(pod) for pod in pods if pod.status.phase == "Succeeded"), default=0.0)
-    failed = [ended_at(pod) for pod in pods if pod.status.phase == "Failed" and not meta.is_deleting(pod)]
+    last_success = max((finished_at(pod) for pod in pods if pod.status.phase == "Succeeded"), default=0.0)
+    failed = [finished_at(pod) for pod in pods if pod.status.phase == "Failed" and not meta.is_deleting(pod)]
     since = [end for end in failed if end > last_success]
-    return _left(len(since), max(since, default=0.0), now)
+    return _remaining_delay(len(since), max(since, default=0.0), now)
 
 
 def backoff_left_of_index(failed: core.Pod, now: float) -> float:
     """Like ``backoff_left``, for one index of a job with a limit per index. ``failed`` is the pod to replace."""
-    return _left(failures_before(failed) + _count(failed, IGNORED_FAILURES) + 1, ended_at(failed), now)
+    return _remaining_delay(failures_before(failed) + _count(failed, IGNORED_FAILURES) + 1, finished_at(failed), now)
 
 
-def _left(failures: int, last: float, now: float) -> float:
+def _remaining_delay(failures: int, last: float, now: float) -> float:
     delay = min(BACKOFF_S * 2 ** min(failures - 1, 10), BACKOFF_MAX_S) if failures else 0.0
     return max(0.0, last + delay - now)
 
@@ -97,7 +97,7 @@ def successor_annotations(job: batch.Job, failed: core.Pod | None) -> dict[str, 
     """The annotations for the pod that replaces ``failed``: how often its index has failed."""
     failures, ignored = (_count(failed, name) if failed is not None else 0 for name in (FAILURES, IGNORED_FAILURES))
     if failed is not None:
-        counts = judge(job, failed).counts
+        counts = match_failure_policy(job, failed).counts
         failures, ignored = failures + counts, ignored + (not counts)
     return {FAILURES: str(failures), **({IGNORED_FAILURES: str(ignored)} if ignored else {})}
 

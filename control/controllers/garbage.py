@@ -34,7 +34,7 @@ class Verdict:
     drop: tuple[str, ...] = ()
 
 
-def judge(obj: Any, find: Callable[[OwnerReference], Any | None]) -> Verdict:
+def classify(obj: Any, find: Callable[[OwnerReference], Any | None]) -> Verdict:
     """Classify an object by its owners; ``find`` resolves a reference to its owner, or to None if that does not exist.
 
     The object stays while one owner stays; then only the references to the other owners are dropped. If its last owners
@@ -72,7 +72,7 @@ def blocking(owner: Any, dependents: Iterable[Any]) -> list[Any]:
     ]
 
 
-def may_go(owner: Any, blocking: Callable[[Any], Iterable[Any]]) -> bool:
+def can_finalize(owner: Any, blocking: Callable[[Any], Iterable[Any]]) -> bool:
     """Whether ``owner``, which waits for its dependents, can be deleted. ``blocking`` returns what an object waits for.
 
     It can if it waits for nothing. It also can if it is on a cycle and everything reachable from it is waiting too,
@@ -199,7 +199,7 @@ class GarbageCollector(Controller):
 
     async def _collect(self, kind: Kind, obj: Any) -> None:
         owners = {reference.uid: await self._owner(obj, reference) for reference in obj.metadata.ownerReferences}
-        verdict = judge(obj, lambda reference: owners[reference.uid])
+        verdict = classify(obj, lambda reference: owners[reference.uid])
         if verdict.delete:
             log.info("deleting dependent", extra={"object": meta.describe(obj)})
             await self._delete(kind, obj, verdict.propagation)
@@ -228,7 +228,7 @@ class GarbageCollector(Controller):
         return owner if owner.metadata.uid == reference.uid else None
 
     async def _delete_dependents_first(self, kind: Kind, owner: Any) -> None:
-        if may_go(owner, self._blocking):
+        if can_finalize(owner, self._blocking):
             await self._remove_finalizer(kind, owner, FOREGROUND)
             return
         for key in self._dependents.get(owner.metadata.uid, ()):

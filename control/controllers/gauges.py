@@ -12,34 +12,40 @@ from control.api.kinds import by_name
 from control.api.quantity import parse
 from control.api.selectors import from_message
 from control.client import Client, errors
-from control.controllers.scaling import Unmeasured, Values
+from control.controllers.scaling import MetricUnavailable, Values
 from protos.k8s import autoscaling_v2_pb2 as autoscaling
 
 CUSTOM, EXTERNAL = "custom.metrics.k8s.io", "external.metrics.k8s.io"
-FOREIGN = ("Pods", "Object", "External")
+ADAPTER_METRIC_TYPES = ("Pods", "Object", "External")
 """The metric types that come from these APIs."""
 
 
-async def read_values(client: Client, namespace: str, metric: autoscaling.MetricSpec, pods: str) -> Values | Unmeasured:
+async def read_values(
+    client: Client, namespace: str, metric: autoscaling.MetricSpec, pods: str
+) -> Values | MetricUnavailable:
     """The values of a custom or external metric, or the error if there are none. ``pods``: the workload's selector."""
     reason, group = f"FailedGet{metric.type}Metric", EXTERNAL if metric.type == "External" else CUSTOM
     try:
         served = await client.read_elsewhere(f"/apis/{group}")
     except errors.NotFound:
-        return Unmeasured(reason, f"nothing serves {group}: install a metrics adapter, such as prometheus-adapter")
+        return MetricUnavailable(
+            reason, f"nothing serves {group}: install a metrics adapter, such as prometheus-adapter"
+        )
     except errors.ApiError as err:
-        return Unmeasured(reason, err.message)
+        return MetricUnavailable(reason, err.message)
     try:
         version = served["preferredVersion"]["groupVersion"]
-        measurements = values(await client.read_elsewhere(f"/apis/{version}/{place(metric, namespace, pods)}"))
+        measurements = parse_values(
+            await client.read_elsewhere(f"/apis/{version}/{metric_path(metric, namespace, pods)}")
+        )
     except errors.ApiError as err:
-        return Unmeasured(reason, err.message)
+        return MetricUnavailable(reason, err.message)
     except (LookupError, ValueError) as err:  # an unknown kind, or a selector or response that cannot be parsed
-        return Unmeasured(reason, str(err))
-    return measurements or Unmeasured(reason, f"{group} returned no value for the metric")
+        return MetricUnavailable(reason, str(err))
+    return measurements or MetricUnavailable(reason, f"{group} returned no value for the metric")
 
 
-def place(metric: autoscaling.MetricSpec, namespace: str, pods: str) -> str:
+def metric_path(metric: autoscaling.MetricSpec, namespace: str, pods: str) -> str:
     """The path and query of a metric within its API group. Raises UnknownKind, SelectorError."""
     source = metric.external if metric.type == "External" else metric.object if metric.type == "Object" else metric.pods
     name, series, root = quote(source.metric.name, safe=""), str(from_message(source.metric.selector)), "namespaces"
@@ -55,7 +61,7 @@ def place(metric: autoscaling.MetricSpec, namespace: str, pods: str) -> str:
     return _with_query(f"{root}/{namespace}/{kind.resource}/{described.name}/{name}", metricLabelSelector=series)
 
 
-def values(value_list: dict[str, Any]) -> Values:
+def parse_values(value_list: dict[str, Any]) -> Values:
     """The values in a MetricValueList or an ExternalMetricValueList. Raises ValueError, LookupError."""
     totals: dict[str, Fraction] = {}
     for item in value_list.get("items") or ():

@@ -80,6 +80,6 @@ def _retention_owners(owner: apps.StatefulSet, leaving: core.Pod | None) -> Iter
     return [meta.owner_reference(owner, controller=False)] if policy.whenDeleted == "Delete" else []
 
 
-def is_going(claim: core.PersistentVolumeClaim) -> bool:
+def is_condemned(claim: core.PersistentVolumeClaim) -> bool:
     """Whether a claim is being deleted, or will be deleted with its pod after a scale-down."""
     return meta.is_deleting(claim) or any(owner.kind == "Pod" for owner in claim.metadata.ownerReferences)

@@ -1,7 +1,7 @@
 """The ingress status controller: reports the address of a service that it creates for the first ingress."""
 
 from control.api import meta
-from control.api.ingress import NAME, NAMESPACE, certificate_faults, is_served, secrets_of
+from control.api.ingress import NAME, NAMESPACE, certificate_errors, is_served, secrets_of
 from control.api.ingressaccess import AccessError, access_of, ignored_annotations
 from control.client import errors
 from control.controllers.controller import Controller, Environment
@@ -22,7 +22,7 @@ class IngressController(Controller):
         self.ingresses, self.classes = env.informer(Ingress), env.informer(IngressClass)
         self.services, self.secrets = env.informer(Service), env.informer(Secret)
         self.secrets.add_handler(self._secret_changed)
-        self.ingresses.add_handler(self.enqueue_either)
+        self.ingresses.add_handler(self.enqueue_object)
         self.classes.add_handler(lambda old, new: self._enqueue_all())
         self.services.add_handler(self._service_changed)
 
@@ -48,7 +48,7 @@ class IngressController(Controller):
         is_managed = is_served(
             ingress, {ingress_class.metadata.name: ingress_class for ingress_class in self.classes.list()}
         )
-        for name, problem in certificate_faults(ingress, self.secrets.get) if is_managed else ():
+        for name, problem in certificate_errors(ingress, self.secrets.get) if is_managed else ():
             message = f"Secret {name} {problem}: clients get the certificate of another host, or none"
             self.recorder.warning(ingress, "MissingCertificate", message)
         if is_managed:

@@ -5,7 +5,7 @@ import logging
 
 from control.api import meta
 from control.client import Client, errors
-from control.controllers.completion import expires_in, finished, is_ours, reconcile
+from control.controllers.completion import expires_in, finished_condition, is_managed, reconcile
 from control.controllers.controller import Controller, Environment
 from control.controllers.podowner import PodOwner
 from control.controllers.tracking import TRACKING, is_tracked
@@ -25,15 +25,15 @@ class JobController(PodOwner):
     async def sync(self, key: str) -> None:
         """See Controller.sync."""
         job = self.owners.get(key)
-        if job is None or not is_ours(job):
+        if job is None or not is_managed(job):
             return
-        if finished(job):
+        if finished_condition(job):
             await self._expire(job)
             return
         actions = reconcile(job, self.pods_for(job), self.settled(key), self.env.now())
         try:
             await self.claim(job, actions.claim)
-            await asyncio.gather(*(let_go(self.client, pod) for pod in actions.free))
+            await asyncio.gather(*(remove_tracking_finalizer(self.client, pod) for pod in actions.free))
             await self.change(job, actions.create, actions.delete)
         finally:
             if actions.status is not None and actions.status != job.status:
@@ -83,7 +83,7 @@ class JobController(PodOwner):
             log.debug("job is gone", extra={"job": meta.key(job)})
 
 
-class TrackedPods(Controller):
+class OrphanedPodController(Controller):
     """Removes the finalizer from pods that no job controls any more. Otherwise they could never be deleted."""
 
     name = "job-tracking"
@@ -115,10 +115,12 @@ class TrackedPods(Controller):
             else:
                 if meta.is_controlled_by(pod, job):
                     return
-        await let_go(self.client, pod, pod.metadata.resourceVersion)  # unless a job adopts it meanwhile
+        await remove_tracking_finalizer(
+            self.client, pod, pod.metadata.resourceVersion
+        )  # unless a job adopts it meanwhile
 
 
-async def let_go(client: Client, pod: core.Pod, version: str = "") -> None:
+async def remove_tracking_finalizer(client: Client, pod: core.Pod, version: str = "") -> None:
     """Remove the finalizer from a pod that has been counted, or never will be. ``version`` is a precondition."""
     patch = {"metadata": {"uid": pod.metadata.uid, "$deleteFromPrimitiveList/finalizers": [TRACKING]}}
     if version:

@@ -28,7 +28,7 @@ def _by_stem(obj: Any) -> list[str]:
     return [meta.key(obj).rpartition("-")[0]]
 
 
-def selected(informer: Informer[Any], namespace: str, selector: Selector) -> list[Any]:
+def list_selected(informer: Informer[Any], namespace: str, selector: Selector) -> list[Any]:
     """The objects of a namespace that a selector matches, by key. Only those with its rarest label are checked."""
     if selector.nothing:
         return []
@@ -36,36 +36,38 @@ def selected(informer: Informer[Any], namespace: str, selector: Selector) -> lis
     terms = [[f"{namespace}/{term.key}={v}" for v in term.values] for term in selector.requirements if term.op == "In"]
     if terms:
         rarest = min(terms, key=lambda labels: sum(informer.count("label", label) for label in labels))
-        candidates = _merged(informer.by_index("label", label) for label in rarest)
+        candidates = _merge(informer.by_index("label", label) for label in rarest)
     else:
         candidates = informer.by_index("namespace", namespace)
     return [obj for obj in candidates if selector.matches(obj.metadata.labels)]
 
 
-def controlled(informer: Informer[Any], owner: Any) -> list[Any]:
+def list_controlled(informer: Informer[Any], owner: Any) -> list[Any]:
     """The objects whose controller is ``owner``, by key."""
     informer.add_index("controller", _by_controller)
     return informer.by_index("controller", f"{owner.metadata.namespace}/{owner.metadata.uid}")
 
 
-def claimable(informer: Informer[Any], owner: Any, selector: Selector) -> list[Any]:
+def list_claimable(informer: Informer[Any], owner: Any, selector: Selector) -> list[Any]:
     """The objects that ``owner`` controls, or may adopt, by key."""
-    free = [obj for obj in selected(informer, owner.metadata.namespace, selector) if meta.controller_of(obj) is None]
-    return _merged([controlled(informer, owner), free])
+    free = [
+        obj for obj in list_selected(informer, owner.metadata.namespace, selector) if meta.controller_of(obj) is None
+    ]
+    return _merge([list_controlled(informer, owner), free])
 
 
-def numbered(informer: Informer[Any], namespace: str, stem: str) -> list[Any]:
+def list_by_stem(informer: Informer[Any], namespace: str, stem: str) -> list[Any]:
     """The objects whose name is ``stem``, a dash and one more word, by key."""
     informer.add_index("stem", _by_stem)
     return informer.by_index("stem", f"{namespace}/{stem}")
 
 
-def _merged(parts: Iterable[list[Any]]) -> list[Any]:
+def _merge(parts: Iterable[list[Any]]) -> list[Any]:
     filled = [part for part in parts if part]
     return filled[0] if len(filled) == 1 else sorted((obj for part in filled for obj in part), key=meta.key)
 
 
-class Selecting(Generic[T]):
+class SelectorIndex(Generic[T]):
     """Finds the objects whose selector matches given labels, such as the services of a pod.
 
     The index stores each object under the labels for which its selector requires one value. A search therefore takes

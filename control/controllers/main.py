@@ -16,7 +16,7 @@ from control.controllers.certificates import CertificateController
 from control.controllers.claims import ClaimController
 from control.controllers.controller import Controller, Environment
 from control.controllers.cronjob import CronJobController
-from control.controllers.daemonset import DaemonSets
+from control.controllers.daemonset import DaemonSetController
 from control.controllers.deployment import DeploymentController
 from control.controllers.disruption import DisruptionController
 from control.controllers.endpoints import EndpointsController
@@ -25,20 +25,20 @@ from control.controllers.ephemeral import EphemeralVolumeController
 from control.controllers.garbage import GarbageCollector
 from control.controllers.gateway import GatewayController
 from control.controllers.ingress import IngressController
-from control.controllers.job import JobController, TrackedPods
+from control.controllers.job import JobController, OrphanedPodController
 from control.controllers.jointokens import JoinTokenController
 from control.controllers.mirroring import MirroringController
 from control.controllers.node import EVICTION_TIMEOUT_S, GRACE_S, NodeController
 from control.controllers.podgc import PodGCController
-from control.controllers.ranges import RangeController
-from control.controllers.replication import ReplicaSets, ReplicationControllers
-from control.controllers.requestgc import RequestGCController
+from control.controllers.ranges import NodeIPAMController
+from control.controllers.replication import ReplicaSetController, ReplicationManager
+from control.controllers.requestgc import CSRCleanerController
 from control.controllers.resourceclaims import ResourceClaimController
 from control.controllers.servicelb import ServiceLBController
-from control.controllers.statefulset import StatefulSets
+from control.controllers.statefulset import StatefulSetController
 from control.controllers.volumes import VolumeController
 from knarr.metrics import Text
-from knarr.rpc.measured import measured_server
+from knarr.rpc.measured import metrics_server
 from knarr.rpc.serving import running
 
 log = logging.getLogger(__name__)
@@ -82,15 +82,15 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 def controllers(env: Environment, args: argparse.Namespace) -> list[Controller]:
     """All controllers."""
     return [
-        ReplicationControllers(env),
-        ReplicaSets(env),
+        ReplicationManager(env),
+        ReplicaSetController(env),
         DeploymentController(env),
         AutoscalerController(env),
-        DaemonSets(env),
-        StatefulSets(env),
+        DaemonSetController(env),
+        StatefulSetController(env),
         JobController(env),
         JoinTokenController(env),
-        TrackedPods(env),
+        OrphanedPodController(env),
         CronJobController(env),
         DisruptionController(env),
         EndpointsController(env),
@@ -105,11 +105,11 @@ def controllers(env: Environment, args: argparse.Namespace) -> list[Controller]:
         AttachmentController(env),
         NodeController(env, args.node_monitor_grace_period, args.pod_eviction_timeout),
         PodGCController(env),
-        RequestGCController(env),
+        CSRCleanerController(env),
         ResourceClaimController(env),
         *([AccountController(env, args.root_ca_file.read_text())] if args.root_ca_file else []),
         *([CertificateController(env, *_ca_files(args))] if args.cluster_signing_key_file else []),
-        *([RangeController(env, args.cluster_cidr)] if args.cluster_cidr else []),
+        *([NodeIPAMController(env, args.cluster_cidr)] if args.cluster_cidr else []),
         GarbageCollector(env),
     ]
 
@@ -134,7 +134,7 @@ async def serve(args: argparse.Namespace) -> None:
         async def describe(text: Text) -> None:
             write_metrics(text, leading)
 
-        async with running(measured_server(describe), insecure=[args.listen], listen=[]):
+        async with running(metrics_server(describe), insecure=[args.listen], listen=[]):
             await elector.run(lambda: run_all(client.checked(elector.check), args, leading))
 
 

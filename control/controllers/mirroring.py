@@ -28,7 +28,7 @@ def is_mirrored(service: core.Service | None, endpoints: core.Endpoints | None) 
     return endpoints.metadata.labels.get(SKIP) != "true" and LEADER not in endpoints.metadata.annotations
 
 
-def mirrored(endpoints: core.Endpoints) -> list[discovery.EndpointSlice]:
+def desired_slices(endpoints: core.Endpoints) -> list[discovery.EndpointSlice]:
     """The slices for user-managed Endpoints: one for each address family and set of ports."""
     slices: dict[tuple[str, bytes], discovery.EndpointSlice] = {}
     for subset in endpoints.subsets:
@@ -106,8 +106,8 @@ class MirroringController(Controller):
         self.endpoints = env.informer(core.Endpoints)
         self.slices = env.informer(discovery.EndpointSlice)
         self.slices.add_index("mirrored", _source)
-        self.services.add_handler(self.enqueue_either)
-        self.endpoints.add_handler(self.enqueue_either)
+        self.services.add_handler(self.enqueue_object)
+        self.endpoints.add_handler(self.enqueue_object)
         self.slices.add_handler(self._slice_changed)
 
     def _slice_changed(self, old: discovery.EndpointSlice | None, new: discovery.EndpointSlice | None) -> None:
@@ -118,7 +118,7 @@ class MirroringController(Controller):
         """Bring the copies of the Endpoints ``key`` up to date."""
         endpoints = self.endpoints.get(key)
         should_mirror = is_mirrored(self.services.get(key), endpoints)
-        desired = mirrored(endpoints) if should_mirror and endpoints is not None else []
+        desired = desired_slices(endpoints) if should_mirror and endpoints is not None else []
         await execute(self.client, plan(desired, self.slices.by_index("mirrored", key)))
 
 

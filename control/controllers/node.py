@@ -12,7 +12,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 
 from control.api import meta, times
-from control.api.nodes import LEASE_NAMESPACE, LEFT, administered_taints
+from control.api.nodes import LEASE_NAMESPACE, LEFT, admin_taints
 from control.client import errors
 from control.controllers.controller import Controller, Environment
 from control.scheduler.taints import (
@@ -32,7 +32,7 @@ GRACE_S = 40.0
 EVICTION_TIMEOUT_S = 300.0
 PRESSURES = {"MemoryPressure": MEMORY_PRESSURE, "DiskPressure": DISK_PRESSURE, "PIDPressure": PID_PRESSURE}
 """The conditions that keep new pods away, each with its taint."""
-OURS = (NOT_READY, UNREACHABLE, *PRESSURES.values())
+MANAGED_TAINTS = (NOT_READY, UNREACHABLE, *PRESSURES.values())
 CONDITIONS = ("Ready", "MemoryPressure", "DiskPressure", "PIDPressure")
 
 
@@ -68,8 +68,8 @@ def with_taints(node: core.Node, desired: Iterable[tuple[str, str]]) -> core.Nod
 
     Other taints stay. Each NoExecute taint gets a timeAdded, from which the tolerationSeconds of pods are counted.
     """
-    others = [taint for taint in node.spec.taints if taint.key not in OURS]
-    managed = {(taint.key, taint.effect): taint for taint in node.spec.taints if taint.key in OURS}
+    others = [taint for taint in node.spec.taints if taint.key not in MANAGED_TAINTS]
+    managed = {(taint.key, taint.effect): taint for taint in node.spec.taints if taint.key in MANAGED_TAINTS}
     if set(managed) == set(desired) and not any(_lacks_time_added(taint) for taint in node.spec.taints):
         return None
     changed: core.Node = meta.copy_of(node)
@@ -136,7 +136,7 @@ def _deadline(pod: core.Pod, taint: core.Taint, now: float, timeout_s: float) ->
     matching = [toleration for toleration in pod.spec.tolerations if tolerates(toleration, taint)]
     since = float(taint.timeAdded.seconds) if taint.HasField("timeAdded") else now
     if not matching:
-        return since + timeout_s if taint.key in OURS else since
+        return since + timeout_s if taint.key in MANAGED_TAINTS else since
     limits = [toleration.tolerationSeconds for toleration in matching if toleration.HasField("tolerationSeconds")]
     return since + max(min(limits), 0) if limits else None
 
@@ -163,7 +163,7 @@ class NodeController(Controller):
     def _node_changed(self, old: core.Node | None, new: core.Node | None) -> None:
         if new is None and old is not None:
             self._heartbeats.pop(old.metadata.name, None)
-        self.enqueue_either(old, new)
+        self.enqueue_object(old, new)
 
     def _lease_changed(self, old: coordination.Lease | None, new: coordination.Lease | None) -> None:
         if new is not None and new.metadata.namespace == LEASE_NAMESPACE:
@@ -181,7 +181,7 @@ class NodeController(Controller):
         node = self.nodes.get(key)
         if node is None:
             return
-        if LEFT in node.metadata.annotations and not administered_taints(node):
+        if LEFT in node.metadata.annotations and not admin_taints(node):
             with suppress(errors.NotFound):
                 await self.client.delete(core.Node, key, uid=node.metadata.uid)
             return

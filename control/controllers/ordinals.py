@@ -10,9 +10,9 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 
 from control.api import meta
-from control.controllers.identity import claims_for, is_going, name_of, ordinal_of, owners_of, pod_for
-from control.controllers.owned import Claim, claim, share
-from control.controllers.revisions import HASH_LABEL, History, Measure, template_of
+from control.controllers.identity import claims_for, is_condemned, name_of, ordinal_of, owners_of, pod_for
+from control.controllers.owned import Claim, claim, scaled_value
+from control.controllers.revisions import HASH_LABEL, History, PodChecker, template_of
 from protos.k8s import apps_v1_pb2 as apps
 from protos.k8s import core_v1_pb2 as core
 from protos.k8s.intstr_pb2 import IntOrString
@@ -59,7 +59,9 @@ def reconcile(
         ordinal
         for ordinal in missing
         if name_of(owner, ordinal) not in taken
-        and not any(is_going(stored[c.metadata.name]) for c in claims_for(owner, ordinal) if c.metadata.name in stored)
+        and not any(
+            is_condemned(stored[c.metadata.name]) for c in claims_for(owner, ordinal) if c.metadata.name in stored
+        )
     ]
     waiting = [ordinal for ordinal, pod in members.pods.items() if pod.status.phase == "Pending"]
     store = [c for o in (*create, *waiting) for c in claims_for(owner, o) if c.metadata.name not in stored]
@@ -92,7 +94,7 @@ class Members:
 
     def __init__(self, owner: apps.StatefulSet, history: History, mine: Iterable[core.Pod], now: float) -> None:
         self.owner, self.history = owner, history
-        self.measure = Measure(history.present.metadata.name, owner.spec.minReadySeconds, now)
+        self.measure = PodChecker(history.present.metadata.name, owner.spec.minReadySeconds, now)
         self.pods = dict(sorted((ordinal_of(owner, pod) or 0, pod) for pod in mine))
         start = owner.spec.ordinals.start
         self.desired = range(start, start + (owner.spec.replicas if owner.spec.HasField("replicas") else 1))
@@ -155,7 +157,7 @@ class Members:
         """Outdated pods to replace, within maxUnavailable: unavailable ones first, then the highest ordinals."""
         rolling = self.owner.spec.updateStrategy.rollingUpdate
         missing_max = rolling.maxUnavailable if rolling.HasField("maxUnavailable") else IntOrString(intVal=1)
-        max_unavailable = max(1, share(missing_max, len(self.desired), math.floor))
+        max_unavailable = max(1, scaled_value(missing_max, len(self.desired), math.floor))
         missing = {ordinal for ordinal in self.desired if not self.measure.is_available(self.pods.get(ordinal))}
         outdated = [
             ordinal

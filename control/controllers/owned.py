@@ -78,7 +78,7 @@ def pod_from(owner: Owner, template: core.PodTemplateSpec) -> core.Pod:
     return pod
 
 
-def batches(number: int, first: int = 1) -> Iterable[int]:
+def slow_start_batches(number: int, first: int = 1) -> Iterable[int]:
     """Split ``number`` into batches of 1, 2, 4... (slow start): if a quota rejects pods, only one request fails."""
     size = first
     while number > 0:
@@ -87,6 +87,6 @@ def batches(number: int, first: int = 1) -> Iterable[int]:
         size *= 2
 
 
-def share(value: IntOrString, of: int, rounding: Callable[[float], int] = math.ceil) -> int:
+def scaled_value(value: IntOrString, of: int, rounding: Callable[[float], int] = math.ceil) -> int:
     """The value of a number, or of a percentage of ``of``."""
     return rounding(int(value.strVal.rstrip("%") or 0) * of / 100) if value.type == 1 else value.intVal

@@ -15,7 +15,7 @@ HISTORY_S = 3600
 """The longest stabilization window and the longest policy period that are allowed, seconds."""
 DOWN_WINDOW_S = 300
 
-WORDS = {
+MESSAGES = {
     "ReadyForNewScale": "recommended size matches current size",
     "ScaleUpStabilized": "recent recommendations were lower than current one, applying the lowest recent one",
     "ScaleDownStabilized": "recent recommendations were higher than current one, applying the highest recent one",
@@ -41,7 +41,7 @@ class History:
         self.changes = [entry for entry in self.changes if now - entry[0] < HISTORY_S]
 
 
-class Settled(NamedTuple):
+class Recommendation(NamedTuple):
     """The desired replicas. ``window`` and ``limit`` are the reasons for the number: keys of ``MESSAGES``."""
 
     replicas: int
@@ -49,9 +49,9 @@ class Settled(NamedTuple):
     limit: str
 
 
-def settle(
+def apply_behavior(
     spec: autoscaling.HorizontalPodAutoscalerSpec, replicas: int, proposed: int, history: History, now: float
-) -> Settled:
+) -> Recommendation:
     """How far to scale now from ``replicas``, which are within the autoscaler's bounds, towards ``proposed``."""
     behavior: autoscaling.HorizontalPodAutoscalerBehavior = copy_of(spec.behavior)
     default_behavior(behavior)
@@ -63,14 +63,14 @@ def settle(
         if stabilized < proposed
         else "ScaleDownStabilized"
     )
-    up = max(replicas, _reach(behavior.scaleUp, 1, replicas, history, now))
-    down = min(replicas, _reach(behavior.scaleDown, -1, replicas, history, now))
+    up = max(replicas, _rate_limit(behavior.scaleUp, 1, replicas, history, now))
+    down = min(replicas, _rate_limit(behavior.scaleDown, -1, replicas, history, now))
     upper, lower = min(up, spec.maxReplicas), max(down, spec.minReplicas)
     if stabilized > upper:
-        return Settled(upper, window, "ScaleUpLimit" if up < spec.maxReplicas else "TooManyReplicas")
+        return Recommendation(upper, window, "ScaleUpLimit" if up < spec.maxReplicas else "TooManyReplicas")
     if stabilized < lower:
-        return Settled(lower, window, "ScaleDownLimit" if down > spec.minReplicas else "TooFewReplicas")
-    return Settled(stabilized, window, "DesiredWithinRange")
+        return Recommendation(lower, window, "ScaleDownLimit" if down > spec.minReplicas else "TooFewReplicas")
+    return Recommendation(stabilized, window, "DesiredWithinRange")
 
 
 def _stabilize(
@@ -84,7 +84,7 @@ def _stabilize(
     return min(max(replicas, lowest), highest)
 
 
-def _reach(rules: autoscaling.HPAScalingRules, sign: int, replicas: int, history: History, now: float) -> int:
+def _rate_limit(rules: autoscaling.HPAScalingRules, sign: int, replicas: int, history: History, now: float) -> int:
     """The replica count that the policies of one direction (``sign``: 1 is up, -1 down) allow at most or at least."""
     if rules.selectPolicy == "Disabled":
         return replicas

@@ -62,7 +62,7 @@ def plan_garbage(
     return garbage + [Garbage(pod, "too many finished pods") for pod in finished[:surplus]]
 
 
-def is_off(node: core.Node | None) -> bool:
+def is_out_of_service(node: core.Node | None) -> bool:
     """Whether a node is not ready, and an administrator has tainted it as shut down."""
     is_tainted = node is not None and any(taint.key == OUT_OF_SERVICE for taint in node.spec.taints)
     return node is not None and is_tainted and not meta.condition_is(node.status.conditions, "Ready")
@@ -87,14 +87,16 @@ class PodGCController(Controller):
         self.pods.add_handler(self._pod_changed)
 
     def _node_changed(self, old: core.Node | None, new: core.Node | None) -> None:
-        if new is None or (is_off(new) and not is_off(old)):
+        if new is None or (is_out_of_service(new) and not is_out_of_service(old)):
             self.queue.add(SWEEP)
 
     def _pod_changed(self, old: core.Pod | None, new: core.Pod | None) -> None:
         if new is None:
             return
         lost = new.spec.nodeName and self.nodes.get(new.spec.nodeName) is None
-        stuck = meta.is_deleting(new) and (not new.spec.nodeName or is_off(self.nodes.get(new.spec.nodeName)))
+        stuck = meta.is_deleting(new) and (
+            not new.spec.nodeName or is_out_of_service(self.nodes.get(new.spec.nodeName))
+        )
         finished = meta.pod_is_finished(new) and (old is None or not meta.pod_is_finished(old))
         if lost or stuck:
             self.queue.add(SWEEP)
@@ -107,7 +109,9 @@ class PodGCController(Controller):
         absent = {pod.spec.nodeName for pod in pods if pod.spec.nodeName} - nodes
         self._missing_since = {name: self._missing_since.get(name, now) for name in absent}
         missing = {name for name, since in self._missing_since.items() if now - since >= self.quarantine_s}
-        for garbage in plan_garbage(pods, nodes, missing, off={name for name in nodes if is_off(self.nodes.get(name))}):
+        for garbage in plan_garbage(
+            pods, nodes, missing, off={name for name in nodes if is_out_of_service(self.nodes.get(name))}
+        ):
             await self._remove(garbage)
         waiting = [since for name, since in self._missing_since.items() if name not in missing]
         if waiting:

@@ -13,8 +13,8 @@ from control.api import meta
 from control.client import errors
 from control.controllers.controller import Controller, Environment
 from control.controllers.expectations import TIMEOUT_S, Expectations
-from control.controllers.lookups import Selecting, claimable
-from control.controllers.owned import Claim, Owner, batches, selector_of
+from control.controllers.lookups import SelectorIndex, list_claimable
+from control.controllers.owned import Claim, Owner, selector_of, slow_start_batches
 from protos.k8s import core_v1_pb2 as core
 
 log = logging.getLogger(__name__)
@@ -32,7 +32,7 @@ class PodOwner(Controller):
         self.owners = env.informer(self.kind)
         self.pods = env.informer(core.Pod)
         self.expectations = Expectations()
-        self._selectors = Selecting(self.owners, selector_of)
+        self._selectors = SelectorIndex(self.owners, selector_of)
         self.owners.add_handler(self._owner_changed)
         self.pods.add_handler(self._pod_changed)
 
@@ -45,7 +45,7 @@ class PodOwner(Controller):
 
     def pods_for(self, owner: Owner) -> list[core.Pod]:
         """The pods that ``owner`` controls, or may adopt."""
-        return claimable(self.pods, owner, selector_of(owner))
+        return list_claimable(self.pods, owner, selector_of(owner))
 
     # -- API writes ----------------------------------------------------------------------------------------------
 
@@ -75,7 +75,7 @@ class PodOwner(Controller):
 
     async def _create(self, key: str, owner: Owner, pods: Sequence[core.Pod]) -> None:
         started = 0
-        for size in batches(len(pods)):
+        for size in slow_start_batches(len(pods)):
             batch = pods[started : started + size]
             started += size
             results = await asyncio.gather(*map(self.client.create, batch), return_exceptions=True)
@@ -106,7 +106,7 @@ class PodOwner(Controller):
     def _owner_changed(self, old: Owner | None, new: Owner | None) -> None:
         if old is not None and (new is None or new.metadata.uid != old.metadata.uid):
             self.expectations.forget(meta.key(old))
-        self.enqueue_either(old, new)
+        self.enqueue_object(old, new)
 
     def _pod_changed(self, old: core.Pod | None, new: core.Pod | None) -> None:
         if old is not None and new is not None and old.metadata.uid != new.metadata.uid:

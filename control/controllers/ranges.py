@@ -41,12 +41,12 @@ def _numbers(cidr: str, length: int) -> range:
     return range(first >> 32 - length, (last >> 32 - length) + 1)
 
 
-def in_order(name: str) -> tuple[tuple[int, str], ...]:
+def natural_sort_key(name: str) -> tuple[tuple[int, str], ...]:
     """A sort key that puts node-2 before node-10. The nodes of one host got their ranges in this order."""
     return tuple((int(part), "") if part.isdigit() else (0, part) for part in re.split(r"(\d+)", name))
 
 
-class RangeController(Controller):
+class NodeIPAMController(Controller):
     """Allocates ranges of ``cluster_cidr``. It has one worker, and tracks allocations until the informer shows them."""
 
     name = "range"
@@ -68,7 +68,7 @@ class RangeController(Controller):
             if cidr := self._allocated.pop(old.metadata.name, old.spec.podCIDR):
                 self._released[cidr] = None
             self._is_full = False
-        self.enqueue_either(old, new)
+        self.enqueue_object(old, new)
 
     async def sync(self, key: str) -> None:
         """Allocate ranges to all nodes that have none, in the order of their names. ``key`` is a node that changed."""
@@ -77,7 +77,7 @@ class RangeController(Controller):
             return
         nodes = {node.metadata.name: node for node in self._nodes.list()}
         waiting = [name for name, node in nodes.items() if not node.spec.podCIDR and name not in self._allocated]
-        for name in sorted(waiting, key=in_order):
+        for name in sorted(waiting, key=natural_sort_key):
             taken = [node.spec.podCIDR for node in nodes.values() if node.spec.podCIDR]
             cidr = self._next([*taken, *self._allocated.values()])
             if cidr is None:

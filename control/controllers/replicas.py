@@ -43,7 +43,7 @@ class Counts:
     available: int = 0
 
 
-def wanted(owner: Replicated) -> int:
+def desired_replicas(owner: Replicated) -> int:
     """spec.replicas, 1 if unset."""
     return owner.spec.replicas if owner.spec.HasField("replicas") else 1
 
@@ -59,7 +59,7 @@ def reconcile(owner: Replicated, pods: Iterable[core.Pod], settled: bool, now: f
     create = 0
     delete: tuple[core.Pod, ...] = ()
     if settled and not meta.is_deleting(owner):
-        surplus = len(active) - wanted(owner)
+        surplus = len(active) - desired_replicas(owner)
         create = min(max(-surplus, 0), BURST)
         delete = tuple(_pods_to_delete(active, min(surplus, BURST))) if surplus > 0 else ()
     counts, look_again_s = count(owner, active, now)

@@ -6,7 +6,7 @@ from control.api import meta
 from control.client import errors
 from control.controllers.owned import pod_from
 from control.controllers.podowner import PodOwner
-from control.controllers.replicas import Counts, Replicated, reconcile, wanted
+from control.controllers.replicas import Counts, Replicated, desired_replicas, reconcile
 from protos.k8s import apps_v1_pb2 as apps
 from protos.k8s import core_v1_pb2 as core
 
@@ -42,7 +42,7 @@ class ReplicationBase(PodOwner):
             status.readyReplicas, status.availableReplicas = counts.ready, counts.available
         status.observedGeneration = owner.metadata.generation
         if failure is not None and not isinstance(failure, errors.Conflict | errors.Unavailable):
-            too_few = counts is not None and counts.replicas < wanted(owner)
+            too_few = counts is not None and counts.replicas < desired_replicas(owner)
             reason = "FailedCreate" if too_few else "FailedDelete"
             # Keep the first message. Each one names another pod, and a new status would trigger an immediate retry.
             known = meta.find_condition(status.conditions, "ReplicaFailure")
@@ -59,14 +59,14 @@ class ReplicationBase(PodOwner):
                 log.debug("owner is gone", extra={"owner": meta.key(owner)})
 
 
-class ReplicationControllers(ReplicationBase):
+class ReplicationManager(ReplicationBase):
     """core/v1 ReplicationController."""
 
     name = "replication"
     kind = core.ReplicationController
 
 
-class ReplicaSets(ReplicationBase):
+class ReplicaSetController(ReplicationBase):
     """apps/v1 ReplicaSet."""
 
     name = "replicaset"

@@ -15,13 +15,13 @@ DECIDED_S, PENDING_S = 3600, 24 * 3600
 """How long a request is kept after the last decision, and without one, seconds."""
 
 
-def ends_at(request: CertificateSigningRequest) -> int:
+def expires_at(request: CertificateSigningRequest) -> int:
     """When a request may be deleted, as Unix time."""
     decided = [condition.lastUpdateTime.seconds for condition in request.status.conditions]
     return max(decided) + DECIDED_S if decided else request.metadata.creationTimestamp.seconds + PENDING_S
 
 
-class RequestGCController(Controller):
+class CSRCleanerController(Controller):
     """One key per request."""
 
     name = "request-gc"
@@ -30,14 +30,14 @@ class RequestGCController(Controller):
     def __init__(self, env: Environment) -> None:
         super().__init__(env)
         self._requests = env.informer(CertificateSigningRequest)
-        self._requests.add_handler(self.enqueue_either)
+        self._requests.add_handler(self.enqueue_object)
 
     async def sync(self, key: str) -> None:
         """Delete a request that has expired, or requeue it for its expiry."""
         request = self._requests.get(key)
         if request is None:
             return
-        left_s = ends_at(request) - self.env.now()
+        left_s = expires_at(request) - self.env.now()
         if left_s > 0:
             self.queue.add_after(key, left_s)
             return

@@ -6,10 +6,10 @@ from collections.abc import Collection
 from control.api import meta
 from control.client import errors
 from control.controllers.controller import Environment
-from control.controllers.lookups import claimable
+from control.controllers.lookups import list_claimable
 from control.controllers.owned import selector_of
 from control.controllers.podowner import PodOwner
-from control.controllers.revisions import History, Revised, orphans, surplus, trace
+from control.controllers.revisions import History, Revisioned, build_history, orphans, revisions_to_delete
 from protos.k8s import apps_v1_pb2 as apps
 
 log = logging.getLogger(__name__)
@@ -23,31 +23,31 @@ class RevisionedOwner(PodOwner):
         self.revisions = env.informer(apps.ControllerRevision)
         self.revisions.add_handler(self._revision_changed)
 
-    async def history(self, owner: Revised) -> History:
+    async def history(self, owner: Revisioned) -> History:
         """The owner's revisions. Stores that of the current template if it is new. Raises ApiError."""
-        known = claimable(self.env.informer(apps.ControllerRevision), owner, selector_of(owner))
+        known = list_claimable(self.env.informer(apps.ControllerRevision), owner, selector_of(owner))
         adopted = orphans(owner, known)
         for revision in adopted:
             await self.adopt(owner, revision)
-        history = trace(
+        history = build_history(
             owner, [*adopted, *(candidate for candidate in known if meta.is_controlled_by(candidate, owner))]
         )
         return history if history.stored else History(await self._write(owner, history.present), True, history.past)
 
-    async def forget(self, owner: Revised, history: History, in_use: Collection[str]) -> None:
+    async def forget(self, owner: Revisioned, history: History, in_use: Collection[str]) -> None:
         """Delete the revisions beyond the history limit. ``in_use``: the names of revisions that pods still use."""
-        for revision in surplus(owner, history, in_use):
+        for revision in revisions_to_delete(owner, history, in_use):
             name, namespace = revision.metadata.name, revision.metadata.namespace
             try:
                 await self.client.delete(apps.ControllerRevision, name, namespace, uid=revision.metadata.uid)
             except (errors.NotFound, errors.Conflict):
                 log.debug("revision already gone", extra={"revision": meta.key(revision)})
 
-    async def report(self, owner: Revised, status: apps.DaemonSetStatus | apps.StatefulSetStatus) -> None:
+    async def report(self, owner: Revisioned, status: apps.DaemonSetStatus | apps.StatefulSetStatus) -> None:
         """Write the status if it has changed. Raises ApiError."""
         if status == owner.status:
             return
-        changed: Revised = meta.copy_of(owner)
+        changed: Revisioned = meta.copy_of(owner)
         changed.ClearField("status")
         changed.status.MergeFrom(status)  # type: ignore[arg-type]
         try:
@@ -55,7 +55,7 @@ class RevisionedOwner(PodOwner):
         except errors.NotFound:
             log.debug("owner is gone", extra={"owner": meta.key(owner)})
 
-    async def _write(self, owner: Revised, revision: apps.ControllerRevision) -> apps.ControllerRevision:
+    async def _write(self, owner: Revisioned, revision: apps.ControllerRevision) -> apps.ControllerRevision:
         """Store a revision.
 
         Its name is a hash of its content. If the name exists, either the revision is the owner's and the cache was

@@ -22,7 +22,7 @@ HASH_LABEL = "controller-revision-hash"
 CHANGE_CAUSE = "kubernetes.io/change-cause"
 """Annotation with the text that ``kubectl rollout history`` shows for a revision."""
 
-Revised = apps.DaemonSet | apps.StatefulSet
+Revisioned = apps.DaemonSet | apps.StatefulSet
 
 
 @dataclass(frozen=True)
@@ -43,7 +43,7 @@ class History:
 
 
 @dataclass(frozen=True)
-class Measure:
+class PodChecker:
     """Checks pods for their template and availability. ``mark``: the label value of pods of the current template."""
 
     mark: str
@@ -64,7 +64,7 @@ class Measure:
         return wait_s is not None and wait_s <= 0
 
 
-def trace(owner: Revised, revisions: Iterable[apps.ControllerRevision]) -> History:
+def build_history(owner: Revisioned, revisions: Iterable[apps.ControllerRevision]) -> History:
     """Sort the owner's revisions. The current template gets the highest number, even if it had an earlier one."""
     known = sorted(revisions, key=lambda revision: (revision.revision, revision.metadata.name))
     desired = _patch(owner.spec.template)
@@ -80,13 +80,15 @@ def trace(owner: Revised, revisions: Iterable[apps.ControllerRevision]) -> Histo
     return History(renumbered, False, past)
 
 
-def orphans(owner: Revised, revisions: Iterable[apps.ControllerRevision]) -> list[apps.ControllerRevision]:
+def orphans(owner: Revisioned, revisions: Iterable[apps.ControllerRevision]) -> list[apps.ControllerRevision]:
     """Revisions that an earlier owner has left behind together with its pods (``--cascade=orphan``)."""
     selector = selector_of(owner)
     return [r for r in revisions if meta.controller_of(r) is None and selector.matches(r.metadata.labels)]
 
 
-def surplus(owner: Revised, history: History, in_use: Collection[str]) -> Sequence[apps.ControllerRevision]:
+def revisions_to_delete(
+    owner: Revisioned, history: History, in_use: Collection[str]
+) -> Sequence[apps.ControllerRevision]:
     """Past revisions beyond the history limit, oldest first. Those named in ``in_use`` are never among them."""
     limit = owner.spec.revisionHistoryLimit if owner.spec.HasField("revisionHistoryLimit") else HISTORY_LIMIT
     idle = [revision for revision in history.past if revision.metadata.name not in in_use]
@@ -105,7 +107,7 @@ def _patch(template: core.PodTemplateSpec) -> dict[str, Any]:
     return {"spec": {"template": {**encode(template), "$patch": "replace"}}}
 
 
-def _new_revision(owner: Revised, patch: dict[str, Any], number: int) -> apps.ControllerRevision:
+def _new_revision(owner: Revisioned, patch: dict[str, Any], number: int) -> apps.ControllerRevision:
     data = json.dumps(patch, sort_keys=True, separators=(",", ":"), ensure_ascii=False).encode()
     revision_hash = short_hash(owner.DESCRIPTOR.name.encode() + data)
     revision = apps.ControllerRevision(revision=number)

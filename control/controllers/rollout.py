@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from control.api import meta
 from control.api.meta import copy_of
 from control.api.selectors import from_message, number
-from control.controllers.owned import share
+from control.controllers.owned import scaled_value
 from protos.k8s import apps_v1_pb2 as apps
 from protos.k8s import core_v1_pb2 as core
 from protos.k8s.intstr_pb2 import IntOrString
@@ -27,7 +27,7 @@ HASH_LENGTH = 10
 FAILURE = "ReplicaFailure"
 DEADLINE_S = 600
 HISTORY_LIMIT = 10
-QUARTER = IntOrString(type=1, strVal="25%")
+DEFAULT_LIMIT = IntOrString(type=1, strVal="25%")
 
 
 @dataclass(frozen=True)
@@ -158,9 +158,9 @@ def bounds(deployment: apps.Deployment) -> tuple[int, int, int]:
     if _recreates(deployment):
         return desired, 0, desired
     rolling = deployment.spec.strategy.rollingUpdate
-    surge = share(rolling.maxSurge if rolling.HasField("maxSurge") else QUARTER, desired)
-    max_unavailable = share(
-        rolling.maxUnavailable if rolling.HasField("maxUnavailable") else QUARTER, desired, math.floor
+    surge = scaled_value(rolling.maxSurge if rolling.HasField("maxSurge") else DEFAULT_LIMIT, desired)
+    max_unavailable = scaled_value(
+        rolling.maxUnavailable if rolling.HasField("maxUnavailable") else DEFAULT_LIMIT, desired, math.floor
     )
     if not surge and not max_unavailable:
         max_unavailable = 1
@@ -252,7 +252,7 @@ def status_of(
         status.collisionCount = deployment.status.collisionCount
     status.conditions.extend(deployment.status.conditions)
     enough = status.availableReplicas >= desired - max_unavailable
-    _condition(
+    _set_condition(
         status,
         "Available",
         enough,
@@ -269,14 +269,14 @@ def _copy_failure(status: apps.DeploymentStatus, sets: Sequence[apps.ReplicaSet]
     failures = [meta.find_condition(rs.status.conditions, FAILURE) for rs in sets]
     failure = next((condition for condition in reversed(failures) if condition is not None), None)
     if failure is not None:
-        _condition(status, FAILURE, True, failure.reason, failure.message, now)
+        _set_condition(status, FAILURE, True, failure.reason, failure.message, now)
     else:
         others = [condition for condition in status.conditions if condition.type != FAILURE]
         del status.conditions[:]
         status.conditions.extend(others)
 
 
-def complete(status: apps.DeploymentStatus, desired: int) -> bool:
+def is_complete(status: apps.DeploymentStatus, desired: int) -> bool:
     """Whether every pod is of the current template and available."""
     return status.updatedReplicas == status.replicas == status.availableReplicas == desired
 
@@ -289,14 +289,14 @@ def _progress(
     now: float,
 ) -> float | None:
     name = current.metadata.name if current is not None else deployment.metadata.name
-    if current is not None and complete(status, desired):
+    if current is not None and is_complete(status, desired):
         message = f'ReplicaSet "{name}" has successfully progressed.'
-        _condition(status, "Progressing", True, "NewReplicaSetAvailable", message, now)
+        _set_condition(status, "Progressing", True, "NewReplicaSetAvailable", message, now)
         return None
     before = meta.find_condition(deployment.status.conditions, "Progressing")
     if before is None or _has_progressed(deployment.status, status) or before.reason == "NewReplicaSetAvailable":
         message = f'ReplicaSet "{name}" is progressing.'
-        _condition(status, "Progressing", True, "ReplicaSetUpdated", message, now, touch=True)
+        _set_condition(status, "Progressing", True, "ReplicaSetUpdated", message, now, touch=True)
         before = meta.find_condition(status.conditions, "Progressing")
     limit = (
         deployment.spec.progressDeadlineSeconds if deployment.spec.HasField("progressDeadlineSeconds") else DEADLINE_S
@@ -306,7 +306,7 @@ def _progress(
         return None
     if left <= 0:
         message = f'ReplicaSet "{name}" has timed out progressing.'
-        _condition(status, "Progressing", False, "ProgressDeadlineExceeded", message, now)
+        _set_condition(status, "Progressing", False, "ProgressDeadlineExceeded", message, now)
         return None
     return left
 
@@ -318,7 +318,7 @@ def _has_progressed(old: apps.DeploymentStatus, new: apps.DeploymentStatus) -> b
     return any(after > before for before, after in zip(was, now, strict=True))
 
 
-def _condition(
+def _set_condition(
     status: apps.DeploymentStatus, type_: str, is_true: bool, reason: str, message: str, now: float, touch: bool = False
 ) -> None:
     """Set a condition. Its lastUpdateTime changes with the condition, or always if ``touch`` is set."""

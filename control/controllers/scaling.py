@@ -38,7 +38,7 @@ Values = Mapping[str, Fraction]
 """The values of one custom or external metric, by the name of the object; an external metric has no object."""
 
 
-class Unmeasured(Exception):
+class MetricUnavailable(Exception):
     """A metric currently has no value. ``reason`` is the reason for the event and the condition."""
 
     def __init__(self, reason: str, message: str) -> None:
@@ -76,15 +76,17 @@ def propose(
 
     ``values`` is only needed for custom and external metrics, that is, types other than (Container)Resource.
     """
-    active, target = [pod for pod in pods if is_active(pod)], _part(metric, metric).target
+    active, target = [pod for pod in pods if is_active(pod)], _source_of(metric, metric).target
     if not any(target.HasField(name) for name in TARGETS[metric.type]):
-        raise Unmeasured(f"FailedGet{metric.type}Metric", f"its target has no {' or '.join(TARGETS[metric.type])}")
+        raise MetricUnavailable(
+            f"FailedGet{metric.type}Metric", f"its target has no {' or '.join(TARGETS[metric.type])}"
+        )
     if metric.type in ("Object", "External"):
-        return _shared(spec.behavior, metric, replicas, active, sum((values or {}).values(), Fraction(0)))
+        return _propose_for_total(spec.behavior, metric, replicas, active, sum((values or {}).values(), Fraction(0)))
     known, starting, missing = _loads(metric, active, usage, now, values or {})
     if not known:
         message = f"no ready pod has reported its {_name(metric)} usage"
-        raise Unmeasured(f"FailedGet{metric.type}Metric", message)
+        raise MetricUnavailable(f"FailedGet{metric.type}Metric", message)
     proposed = _replicas(spec.behavior, replicas, known, starting, missing)
     return Proposal(proposed, _status(metric, known), _title(metric))
 
@@ -100,7 +102,7 @@ def _loads(
     known: list[Load] = []
     starting: list[Load] = []
     missing: list[Load] = []
-    source, only = _part(metric, metric), metric.containerResource.container
+    source, only = _source_of(metric, metric), metric.containerResource.container
     for pod in pods:
         name, is_early = pod.metadata.name, pod.status.phase == "Pending"
         if metric.type == "Pods":
@@ -118,7 +120,7 @@ def _loads(
     return known, starting, missing
 
 
-def _part(metric: autoscaling.MetricSpec, message: autoscaling.MetricSpec | autoscaling.MetricStatus) -> Any:
+def _source_of(metric: autoscaling.MetricSpec, message: autoscaling.MetricSpec | autoscaling.MetricStatus) -> Any:
     """The field for the metric's type, in the metric itself or in a status."""
     return getattr(message, metric.type[:1].lower() + metric.type[1:])
 
@@ -141,23 +143,23 @@ def _load(pod: core.Pod, name: str, target: autoscaling.MetricTarget, only: str)
     if pod.spec.resources.requests and not only:
         if not (total := Fraction(pod_requests(pod).get(name, 0), 1000 if name == "cpu" else 1)):
             message = f"missing pod-level request for {name} in Pod {pod.metadata.name}"
-            raise Unmeasured("FailedGetResourceMetric", message)
+            raise MetricUnavailable("FailedGetResourceMetric", message)
         return Load(Fraction(0), total * target.averageUtilization / 100, total)
     sidecars = (spec for spec in pod.spec.initContainers if spec.restartPolicy == "Always")
     counted = [spec for spec in (*sidecars, *pod.spec.containers) if only in ("", spec.name)]
     reason = "FailedGetContainerResourceMetric" if only else "FailedGetResourceMetric"
     if not counted:
-        raise Unmeasured(reason, f"Pod {pod.metadata.name} has no container {only}")
+        raise MetricUnavailable(reason, f"Pod {pod.metadata.name} has no container {only}")
     requested = Fraction(0)
     for spec in counted:
         if not (value := resource_value(spec.resources.requests, name)):
             message = f"missing request for {name} in container {spec.name} of Pod {pod.metadata.name}"
-            raise Unmeasured(reason, message)
+            raise MetricUnavailable(reason, message)
         requested += value
     return Load(Fraction(0), requested * target.averageUtilization / 100, requested)
 
 
-def _shared(
+def _propose_for_total(
     behavior: autoscaling.HorizontalPodAutoscalerBehavior,
     metric: autoscaling.MetricSpec,
     replicas: int,
@@ -165,14 +167,14 @@ def _shared(
     value: Fraction,
 ) -> Proposal:
     """The proposal for a value that belongs to all pods together, such as the length of a queue."""
-    source = _part(metric, metric)
+    source = _source_of(metric, metric)
     by_pod = source.target.HasField("averageValue")
     target = parse(source.target.averageValue.string) * replicas if by_pod else parse(source.target.value.string)
     ratio = value / target
     ready = replicas if by_pod else sum(pod.status.phase == "Running" and meta.pod_is_ready(pod) for pod in pods)
     proposed = replicas if abs(ratio - 1) <= _tolerance(behavior, ratio > 1) else math.ceil(ratio * ready)
     status = autoscaling.MetricStatus(type=metric.type)
-    part = _part(metric, status)
+    part = _source_of(metric, status)
     part.metric.CopyFrom(source.metric)
     if metric.type == "Object":
         part.describedObject.CopyFrom(source.describedObject)
@@ -226,7 +228,7 @@ def _ratio(loads: Iterable[Load]) -> Fraction:
 def _status(metric: autoscaling.MetricSpec, known: Sequence[Load]) -> autoscaling.MetricStatus:
     """The pods' average usage."""
     used, status = sum((load.used for load in known), Fraction(0)), autoscaling.MetricStatus(type=metric.type)
-    source, reported = _part(metric, metric), _part(metric, status)
+    source, reported = _source_of(metric, metric), _source_of(metric, status)
     reported.current.averageValue.string = _format_milli(used / len(known))
     if metric.type == "Pods":
         reported.metric.CopyFrom(source.metric)
@@ -245,14 +247,14 @@ def _format_milli(value: Fraction) -> str:
 
 def _name(metric: autoscaling.MetricSpec) -> str:
     """The metric's name, or that of its resource."""
-    source = _part(metric, metric)
+    source = _source_of(metric, metric)
     name: str = source.name if metric.type in ("Resource", "ContainerResource") else source.metric.name
     return name
 
 
 def _title(metric: autoscaling.MetricSpec) -> str:
     """The metric as it is named in Kubernetes' messages."""
-    name, source = _name(metric), _part(metric, metric)
+    name, source = _name(metric), _source_of(metric, metric)
     if metric.type == "Object":
         return f"{source.describedObject.kind} metric {name}"
     if metric.type in ("Pods", "External"):

@@ -82,7 +82,7 @@ class ServiceLBController(Controller):
             self._assigned.pop(meta.key(old), None)
             if _load_balancer_index(old):
                 self._retry_waiting()
-        self.enqueue_either(old, new)
+        self.enqueue_object(old, new)
 
     def _retry_waiting(self) -> None:
         for service in self.services.by_index("balanced", ""):

@@ -28,13 +28,13 @@ from protos.k8s import core_v1_pb2 as core
 
 log = logging.getLogger(__name__)
 
-LIFE = timedelta(days=365)
+MAX_LIFETIME = timedelta(days=365)
 SKEW = timedelta(minutes=5)
 """How far the clock of a verifier may be behind."""
 EXTENDED = {"client auth": ExtendedKeyUsageOID.CLIENT_AUTH, "server auth": ExtendedKeyUsageOID.SERVER_AUTH}
 LOOPBACK = frozenset({"localhost", "127.0.0.1", "::1"})
 """The hosts at which the components of a control plane reach its API server."""
-OF_SERVICES = re.compile(r"kubernetes(\.default)?|.*\.svc(\.cluster\.local)?")
+SERVICE_NAMES = re.compile(r"kubernetes(\.default)?|.*\.svc(\.cluster\.local)?")
 """The names at which pods reach the API server, and the API server its webhooks."""
 
 
@@ -96,7 +96,7 @@ def _hosts(request: x509.CertificateSigningRequest) -> list[x509.GeneralName]:
         return []
 
 
-def objection(
+def denial_reason(
     spec: certificates.CertificateSigningRequestSpec,
     request: x509.CertificateSigningRequest,
     nodes: Iterable[core.Node],
@@ -108,10 +108,10 @@ def objection(
     A node may serve under its own name and at addresses that no other node has. ``api`` holds the addresses of the
     service ``kubernetes``: clients would mistake a node with one of them for the API server.
     """
-    user = _one(request, NameOID.COMMON_NAME)
+    user = _subject_value(request, NameOID.COMMON_NAME)
     if spec.signerName not in (NODE, SERVING) or not user.startswith(NODE_PREFIX):
         return None
-    if _one(request, NameOID.ORGANIZATION_NAME) != NODES:
+    if _subject_value(request, NameOID.ORGANIZATION_NAME) != NODES:
         return f"the subject's only organization must be {NODES}"
     known = {NODE_PREFIX + node.metadata.name: node for node in nodes}
     if spec.signerName == NODE:
@@ -128,12 +128,12 @@ def objection(
             return f"{host.value} belongs to another node"
         if not isinstance(host, x509.IPAddress) and host.value not in ("localhost", user.removeprefix(NODE_PREFIX)):
             return f"{host.value} is not the node's name"
-        if str(host.value) in api or OF_SERVICES.fullmatch(str(host.value).lower()):
+        if str(host.value) in api or SERVICE_NAMES.fullmatch(str(host.value).lower()):
             return f"{host.value} belongs to a service"
     return ""
 
 
-def _one(request: x509.CertificateSigningRequest, oid: x509.ObjectIdentifier) -> str:
+def _subject_value(request: x509.CertificateSigningRequest, oid: x509.ObjectIdentifier) -> str:
     """The only value of a part of the subject. Empty if there are none or several."""
     values = [str(attribute.value) for attribute in request.subject.get_attributes_for_oid(oid)]
     return values[0] if len(values) == 1 else ""
@@ -167,14 +167,14 @@ def decide(
     except (ValueError, InvalidSignature):
         return Decision("Failed", "BadRequest", "the request is not signed by its own key")
     if any(condition.type == "Approved" for condition in csr.status.conditions):
-        requested = timedelta(seconds=csr.spec.expirationSeconds) if csr.spec.expirationSeconds else LIFE
+        requested = timedelta(seconds=csr.spec.expirationSeconds) if csr.spec.expirationSeconds else MAX_LIFETIME
         usage = "server auth" if csr.spec.signerName == SERVING else "client auth"
         addresses = {
             address.address for node in nodes for address in node.status.addresses if address.type == "InternalIP"
         }
         without = LOOPBACK if addresses - LOOPBACK else ()
-        return Decision(certificate=authority.sign(request, [usage], min(requested, LIFE), without))
-    denial = objection(csr.spec, request, nodes, api)
+        return Decision(certificate=authority.sign(request, [usage], min(requested, MAX_LIFETIME), without))
+    denial = denial_reason(csr.spec, request, nodes, api)
     if denial is None:
         return None
     type_, reason = ("Denied", "NotAllowed") if denial else ("Approved", "AutoApproved")

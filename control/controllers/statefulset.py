@@ -5,7 +5,7 @@ import logging
 from control.api import meta
 from control.client import errors
 from control.controllers.controller import Environment
-from control.controllers.lookups import numbered
+from control.controllers.lookups import list_by_stem
 from control.controllers.ordinals import Actions, reconcile
 from control.controllers.revisioned import RevisionedOwner
 from control.controllers.revisions import HASH_LABEL
@@ -15,7 +15,7 @@ from protos.k8s import core_v1_pb2 as core
 log = logging.getLogger(__name__)
 
 
-class StatefulSets(RevisionedOwner):
+class StatefulSetController(RevisionedOwner):
     """Manages the numbered pods of every StatefulSet, and their claims."""
 
     name = "statefulset"
@@ -44,8 +44,8 @@ class StatefulSets(RevisionedOwner):
         history = await self.history(owner)
         namespace, name = owner.metadata.namespace, owner.metadata.name
         stems = (f"{template.metadata.name}-{name}" for template in owner.spec.volumeClaimTemplates)
-        claims = [claim for stem in stems for claim in numbered(self.claims, namespace, stem)]
-        pods = numbered(self.pods, namespace, name)
+        claims = [claim for stem in stems for claim in list_by_stem(self.claims, namespace, stem)]
+        pods = list_by_stem(self.pods, namespace, name)
         actions = reconcile(owner, history, pods, claims, self.settled(key), self.env.now())
         try:
             await self._apply(owner, actions)

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from control.api import indexes, meta
 from control.api.indexes import Indexes
 from control.api.selectors import number
-from control.controllers.failures import failures_before, judge
+from control.controllers.failures import failures_before, match_failure_policy
 from control.controllers.owned import is_active
 from protos.k8s import batch_v1_pb2 as batch
 from protos.k8s import core_v1_pb2 as core
@@ -53,11 +53,11 @@ class Tally:
 def tally_of(job: batch.Job, pods: Sequence[core.Pod]) -> Tally:
     """Sort and count the job's pods."""
     uncounted = job.status.uncountedTerminatedPods
-    tracked = [pod for pod in pods if is_tracked(pod) and has_place(job, pod)]
+    tracked = [pod for pod in pods if is_tracked(pod) and has_valid_index(job, pod)]
     failed = [pod for pod in tracked if pod.metadata.uid in uncounted.failed or has_failed(job, pod)]
     succeeded = [p for p in tracked if p.status.phase == "Succeeded" and p.metadata.uid not in uncounted.failed]
-    ignored = {pod.metadata.uid for pod in failed if not judge(job, pod).counts}
-    failed_permanently = [pod for pod in failed if decided(job) is None and _fails_index(job, pod)]
+    ignored = {pod.metadata.uid for pod in failed if not match_failure_policy(job, pod).counts}
+    failed_permanently = [pod for pod in failed if decisive_condition(job) is None and _fails_index(job, pod)]
     completed = _merge_indexes(job, job.status.completedIndexes, succeeded)
     successes = job.status.succeeded + len({*uncounted.succeeded, *_uids(succeeded)})
     return Tally(
@@ -86,7 +86,7 @@ def _merge_indexes(job: batch.Job, text: str, pods: Iterable[core.Pod] = ()) -> 
     return indexes.merge((*recorded, *indexes.single(indexes_of(pods))))
 
 
-def decided(job: batch.Job) -> batch.JobCondition | None:
+def decisive_condition(job: batch.Job) -> batch.JobCondition | None:
     """The condition that records whether the job has succeeded or failed, although pods may still be terminating."""
     conditions = job.status.conditions
     return next(
@@ -114,12 +114,12 @@ def indexes_of(pods: Iterable[core.Pod]) -> set[int]:
     return {index for index in map(index_of, pods) if index is not None}
 
 
-def has_place(job: batch.Job, pod: core.Pod) -> bool:
+def has_valid_index(job: batch.Job, pod: core.Pod) -> bool:
     """False for a pod whose index the job does not have."""
     return not is_indexed(job) or index_of(pod) in range(job.spec.completions)
 
 
-def awaits_end(job: batch.Job) -> bool:
+def waits_for_termination(job: batch.Job) -> bool:
     """Whether a deleted pod only counts as failed, and is only replaced, once it has terminated."""
     return job.spec.podReplacementPolicy == "Failed" or job.spec.HasField("podFailurePolicy")
 
@@ -128,7 +128,7 @@ def has_failed(job: batch.Job, pod: core.Pod) -> bool:
     """Whether the pod has failed, or is being deleted and the job does not wait for it to terminate."""
     if meta.pod_is_finished(pod):
         return bool(pod.status.phase == "Failed")
-    return meta.is_deleting(pod) and (_has_terminated(pod) or not awaits_end(job))
+    return meta.is_deleting(pod) and (_has_terminated(pod) or not waits_for_termination(job))
 
 
 def _has_terminated(pod: core.Pod) -> bool:
@@ -139,18 +139,18 @@ def _has_terminated(pod: core.Pod) -> bool:
 def _fails_index(job: batch.Job, pod: core.Pod) -> bool:
     if not job.spec.HasField("backoffLimitPerIndex"):
         return False
-    policy = judge(job, pod)
+    policy = match_failure_policy(job, pod)
     exhausted = policy.counts and failures_before(pod) >= job.spec.backoffLimitPerIndex
     return policy.action == "FailIndex" or exhausted
 
 
-def counted(job: batch.Job, tally: Tally) -> Iterable[core.Pod]:
+def releasable_pods(job: batch.Job, tally: Tally) -> Iterable[core.Pod]:
     """Pods whose finalizer can be removed: the stored status records their termination, or does not need to."""
     uncounted = job.status.uncountedTerminatedPods
     done = {*uncounted.succeeded, *uncounted.failed, *tally.ignored}
     completed = _merge_indexes(job, job.status.completedIndexes)
     for pod in filter(is_tracked, tally.pods):
-        misplaced = not has_place(job, pod) and not is_active(pod)
+        misplaced = not has_valid_index(job, pod) and not is_active(pod)
         succeeded = pod.status.phase == "Succeeded" and indexes.has(completed, index_of(pod))
         if pod.metadata.uid in done or misplaced or succeeded:
             yield pod

@@ -22,7 +22,7 @@ class VolumeController(Controller):
         super().__init__(env)
         self.volumes = env.informer(core.PersistentVolume)
         self.claims = env.informer(core.PersistentVolumeClaim)
-        self.volumes.add_handler(self.enqueue_either)
+        self.volumes.add_handler(self.enqueue_object)
         self.claims.add_handler(self._claim_changed)
 
     def _claim_changed(self, old: core.PersistentVolumeClaim | None, new: core.PersistentVolumeClaim | None) -> None:

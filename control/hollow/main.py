@@ -8,7 +8,7 @@ from control.api.nodes import HOLLOW
 from control.client import Client, Informer
 from control.client.events import EventRecorder
 from control.client.flags import add_client_flags, client_of
-from control.hollow.node import HollowNode, HollowReporter, Turns
+from control.hollow.node import HollowNode, HollowReporter, ReportPacing
 from control.hollow.runtime import HollowRuntime, addresses_in
 from control.kubelet.decisions.config import Node
 from control.kubelet.node.machine import Machine
@@ -17,9 +17,9 @@ from control.kubelet.services import Services
 from knarr.rpc.serving import new_server, running
 from protos.k8s import core_v1_pb2 as core
 
-RANGE, SHARE = 0xC6120000, 128
+FIRST_ADDRESS, ADDRESSES_PER_NODE = 0xC6120000, 128
 """The pods' addresses: 198.18.0.0/15, which is reserved for such tests (RFC 2544), and each node's share of it."""
-NODES_MAX = (1 << 17) // SHARE
+NODES_MAX = (1 << 17) // ADDRESSES_PER_NODE
 WRITERS = 8
 CPUS, MEMORY_BYTES, STORAGE_BYTES = 32, 128 << 30, 1 << 40
 """The capacity of each node."""
@@ -44,19 +44,21 @@ async def serve(args: argparse.Namespace) -> None:
     if not 1 <= args.nodes <= NODES_MAX:
         raise SystemExit(f"error: --nodes {args.nodes} is out of range: 1 to {NODES_MAX}")
     async with client_of(args, "kubelet") as client, running(new_server(), listen=[], insecure=[args.listen]):
-        await play(client, args.nodes, args.lease_seconds)
+        await simulate(client, args.nodes, args.lease_seconds)
 
 
-async def play(client: Client, number: int, lease_s: float) -> None:
+async def simulate(client: Client, number: int, lease_s: float) -> None:
     """Run ``number`` nodes until cancelled."""
     recorder = EventRecorder(client, "kubelet")
     known: Informer[core.Node] = Informer(client, core.Node, label_selector=HOLLOW)
     pods: Informer[core.Pod] = Informer(client, core.Pod, field_selector="spec.nodeName!=")
-    pacing = Turns(lease_s, asyncio.Semaphore(WRITERS))
+    pacing = ReportPacing(lease_s, asyncio.Semaphore(WRITERS))
     async with asyncio.TaskGroup() as tasks:
         nodes: dict[str, HollowNode] = {}
         for index in range(number):
-            runtime = HollowRuntime(addresses_in(RANGE + index * SHARE + 1, SHARE - 2))
+            runtime = HollowRuntime(
+                addresses_in(FIRST_ADDRESS + index * ADDRESSES_PER_NODE + 1, ADDRESSES_PER_NODE - 2)
+            )
             identity = _identity(index)
             services = _services(client, runtime, recorder, identity.name)
             reporter = HollowReporter(services, identity, _machine(identity.name), known, pacing)
@@ -86,7 +88,7 @@ async def play(client: Client, number: int, lease_s: float) -> None:
 
 
 def _identity(index: int) -> Identity:
-    cidr = f"{next(addresses_in(RANGE + index * SHARE, 1))}/{33 - SHARE.bit_length()}"
+    cidr = f"{next(addresses_in(FIRST_ADDRESS + index * ADDRESSES_PER_NODE, 1))}/{33 - ADDRESSES_PER_NODE.bit_length()}"
     taint = core.Taint(key=HOLLOW, value="true", effect="NoSchedule")
     return Identity(f"hollow-{index + 1}", "", 0, labels=((HOLLOW, "true"),), pod_cidr=cidr, taints=(taint,))
 

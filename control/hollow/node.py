@@ -14,7 +14,7 @@ from control.kubelet.decisions.admission import rejection
 from control.kubelet.decisions.plan import View
 from control.kubelet.decisions.state import PodRuntime
 from control.kubelet.node.machine import Machine
-from control.kubelet.node.nodestatus import STATUS_EVERY_S, Identity, NodeReporter, offer
+from control.kubelet.node.nodestatus import STATUS_EVERY_S, Identity, NodeReporter, node_allocatable
 from control.kubelet.services import Services
 from control.kubelet.worker import PodWorker
 from protos.k8s import core_v1_pb2 as core
@@ -27,7 +27,7 @@ Start = Callable[[Coroutine[Any, Any, None]], object]
 
 
 @dataclass(frozen=True)
-class Turns:
+class ReportPacing:
     """How often each node renews its lease, seconds, and how many may write at once."""
 
     every_s: float
@@ -64,7 +64,7 @@ class HollowReporter(NodeReporter):
     """
 
     def __init__(
-        self, services: Services, identity: Identity, machine: Machine, known: Informer[core.Node], pacing: Turns
+        self, services: Services, identity: Identity, machine: Machine, known: Informer[core.Node], pacing: ReportPacing
     ) -> None:
         super().__init__(services.client, services.runtime, identity, machine)
         self._known, self._turns = known, pacing
@@ -106,7 +106,7 @@ class HollowNode:
 
     def __init__(self, services: Services, runtime: HollowRuntime, reporter: HollowReporter, start: Start) -> None:
         self._services, self._runtime, self.reporter, self._start = services, runtime, reporter, start
-        self._offer = offer(reporter.identity, reporter.machine)
+        self._offer = node_allocatable(reporter.identity, reporter.machine)
         self._workers: dict[str, PodWorker] = {}
 
     def pod_changed(self, old: core.Pod | None, new: core.Pod | None) -> None:

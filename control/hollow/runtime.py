@@ -25,14 +25,14 @@ from control.kubelet.decisions.qos import limits_of
 from control.kubelet.decisions.restart import is_sidecar
 from control.kubelet.decisions.state import Container, PodRuntime, Sandbox, State, pod_runtime
 from control.kubelet.execute import Executor
-from control.kubelet.probing.probes import Answer, Prober
-from control.kubelet.services import Subject
+from control.kubelet.probing.probes import Prober, ProbeResult
+from control.kubelet.services import PodState
 from protos.cri import runtime_pb2 as cri
 from protos.k8s import core_v1_pb2 as core
 
 NAME, VERSION = "hollow", "1"
-FOR_EVER = re.compile(r"\b(while|until|infinity)\b")
-NAP, EXIT = re.compile(r"\bsleep (\d+(?:\.\d+)?)"), re.compile(r"\bexit (\d+)")
+FOREVER = re.compile(r"\b(while|until|infinity)\b")
+SLEEP, EXIT = re.compile(r"\bsleep (\d+(?:\.\d+)?)"), re.compile(r"\bexit (\d+)")
 
 
 class HollowRuntime:
@@ -104,7 +104,7 @@ class HollowRuntime:
 class HollowExecutor(Executor):
     """Executes a pod's actions in the memory of a ``HollowRuntime``. ``changed`` is called when a container exits."""
 
-    def __init__(self, subject: Subject, runtime: HollowRuntime, changed: Callable[[], None]) -> None:
+    def __init__(self, subject: PodState, runtime: HollowRuntime, changed: Callable[[], None]) -> None:
         super().__init__(subject)
         self._hollow, self._changed = runtime, changed
 
@@ -156,7 +156,7 @@ class HollowExecutor(Executor):
             cycle=action.cycle,
         )
         self._hollow.put(self.subject.uid, container)
-        if (outcome := end_of(self._pod(), spec)) is not None:
+        if (outcome := simulated_exit(self._pod(), spec)) is not None:
             asyncio.get_running_loop().call_later(outcome[0], self._end, container.id, outcome[1])
 
     def _end(self, container_id: str, code: int) -> None:
@@ -170,12 +170,12 @@ class HollowExecutor(Executor):
 class HollowProber(Prober):
     """Every probe passes on the first attempt, and is not repeated."""
 
-    async def _ask(self, spec: core.Container, container: Container, ip: str, probe: core.Probe) -> Answer:
-        return Answer(True)
+    async def _ask(self, spec: core.Container, container: Container, ip: str, probe: core.Probe) -> ProbeResult:
+        return ProbeResult(True)
 
     async def _follow(self, spec: core.Container, container: Container, ip: str, kind: str, probe: core.Probe) -> None:
         await asyncio.sleep(probe.initialDelaySeconds)
-        self._report(spec, kind, Answer(True))
+        self._report(spec, kind, ProbeResult(True))
         if kind == "Readiness":
             self._set(container, ready=True)
 
@@ -185,16 +185,16 @@ def addresses_in(first: int, number: int) -> Iterator[str]:
     return (".".join(map(str, at.to_bytes(4, "big"))) for at in range(first, first + number))
 
 
-def end_of(pod: core.Pod, spec: core.Container) -> tuple[float, int] | None:
+def simulated_exit(pod: core.Pod, spec: core.Container) -> tuple[float, int] | None:
     """(seconds, exit code) of a container; None if it runs until it is stopped.
 
     Its command decides, as in ``sh -c "sleep 5; exit 1"``. Without such words, containers that run to completion, for
     example those of a Job, succeed immediately, and all others run forever.
     """
     text = " ".join((*spec.command, *spec.args))
-    if FOR_EVER.search(text) or is_sidecar(spec):
+    if FOREVER.search(text) or is_sidecar(spec):
         return None
-    sleeps, exits = NAP.findall(text), EXIT.findall(text)
+    sleeps, exits = SLEEP.findall(text), EXIT.findall(text)
     completes = (spec.restartPolicy or pod.spec.restartPolicy) in ("Never", "OnFailure") or any(
         spec.name == init.name for init in pod.spec.initContainers
     )

@@ -3,15 +3,15 @@
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
-from control.api.encode import neat
+from control.api.encode import without_managed_fields
 
-MOST = 12
+CHANGES_MAX = 12
 """The maximum number of changes that are listed; the rest are counted."""
 
 WIDTH = 60
 """The maximum length of a displayed value."""
 
-CLOCKWORK = frozenset(
+IGNORED_FIELDS = frozenset(
     {
         *("resourceVersion", "generation", "observedGeneration", "managedFields", "lastHeartbeatTime", "lastProbeTime"),
         *("lastTransitionTime", "lastUpdateTime", "kubectl.kubernetes.io/last-applied-configuration"),
@@ -19,7 +19,7 @@ CLOCKWORK = frozenset(
 )
 """Fields that change as a side effect of other changes."""
 
-NAMES = ("name", "type", "containerPort", "port", "key", "ip", "uid", "mountPath")
+KEY_FIELDS = ("name", "type", "containerPort", "port", "key", "ip", "uid", "mountPath")
 """The fields that identify the items of a list."""
 
 CONTAINERS = ("initContainerStatuses", "containerStatuses", "ephemeralContainerStatuses")
@@ -32,14 +32,14 @@ def changes(before: Any | None, after: Any | None) -> list[str]:
     """Describe the differences between two versions of an object. None means that the object does not exist."""
     if before is None or after is None:
         return ["created" if before is None else "deleted"]
-    old, new = neat(before), neat(after)
+    old, new = without_managed_fields(before), without_managed_fields(after)
     if after.DESCRIPTOR.name == "Pod":
         for data in (old, new):
             _summarize_status(data.get("status") or {})
-    texts = list(_differences("", old, new, after.DESCRIPTOR.name == "Secret"))
+    texts = list(_diff("", old, new, after.DESCRIPTOR.name == "Secret"))
     if not before.metadata.HasField("deletionTimestamp") and after.metadata.HasField("deletionTimestamp"):
         texts = ["marked for deletion", *(text for text in texts if not text.startswith("metadata.deletion"))]
-    return texts if len(texts) <= MOST else [*texts[:MOST], f"and {len(texts) - MOST} more"]
+    return texts if len(texts) <= CHANGES_MAX else [*texts[:CHANGES_MAX], f"and {len(texts) - CHANGES_MAX} more"]
 
 
 def _summarize_status(status: dict[str, Any]) -> None:
@@ -57,25 +57,25 @@ def _summarize_status(status: dict[str, Any]) -> None:
         status.pop(key, None)
 
 
-def _differences(path: str, old: Any, new: Any, is_secret: bool) -> Iterator[str]:
+def _diff(path: str, old: Any, new: Any, is_secret: bool) -> Iterator[str]:
     if old == new:
         return
     if isinstance(old, Mapping) and isinstance(new, Mapping):
         for key in [*old, *(key for key in new if key not in old)]:
-            if key in CLOCKWORK:
+            if key in IGNORED_FIELDS:
                 continue
             is_redacted = is_secret and not path and key in SECRET
             child_path = f"{path}.{key}" if path else key
             if is_redacted:
                 yield from _diff_secret_data(child_path, old.get(key) or {}, new.get(key) or {})
             else:
-                yield from _differences(child_path, old.get(key), new.get(key), is_secret)
+                yield from _diff(child_path, old.get(key), new.get(key), is_secret)
     elif _is_named(old) and _is_named(new) and (old or new):
         yield from _diff_lists(path, old or [], new or [])
     elif isinstance(old or new, Mapping) and not (old and new):
         for key, value in (old or new).items():
-            if key not in CLOCKWORK:
-                yield from _differences(f"{path}.{key}", value if old else None, value if new else None, is_secret)
+            if key not in IGNORED_FIELDS:
+                yield from _diff(f"{path}.{key}", value if old else None, value if new else None, is_secret)
     elif old is None or old == "":
         yield f"{path}: {_format_value(new)}"
     elif new is None or new == "":
@@ -103,7 +103,7 @@ def _diff_lists(path: str, old: Sequence[Mapping[str, Any]], new: Sequence[Mappi
         elif new_item is None:
             yield f"{item_path} removed"
         else:
-            yield from _differences(item_path, old_item, new_item, False)
+            yield from _diff(item_path, old_item, new_item, False)
 
 
 def _is_named(items: Any) -> bool:
@@ -113,7 +113,7 @@ def _is_named(items: Any) -> bool:
 
 
 def _name(item: Mapping[str, Any]) -> Any:
-    return next((item[key] for key in NAMES if key in item), None)
+    return next((item[key] for key in KEY_FIELDS if key in item), None)
 
 
 def _diff_secret_data(path: str, old: Mapping[str, Any], new: Mapping[str, Any]) -> Iterator[str]:

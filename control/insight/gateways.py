@@ -21,8 +21,19 @@ from control.insight.gatewayapi import (
     service_key,
     spec_of,
 )
-from control.insight.words import Step, ago, answer, because, count, kind_name, listed, named, sentence, within
-from control.insight.world import World
+from control.insight.words import (
+    Step,
+    ago,
+    because,
+    build_response,
+    count,
+    join_names,
+    kind_name,
+    namespace_flag,
+    object_arg,
+    sentence,
+)
+from control.insight.world import ClusterView
 from protos.knarr import insight_pb2 as pb
 
 
@@ -40,11 +51,11 @@ def report(
     """Summarize the first issue and list the others. Without issues, ``healthy`` and ``steps`` apply."""
     name = f"{kind_name(obj)} {obj.metadata.name}"
     if not issues:
-        return answer(obj, f"{name} {healthy}.", reasons, steps, is_problem=False)
+        return build_response(obj, f"{name} {healthy}.", reasons, steps, is_problem=False)
     first, *others = {issue.text: issue for issue in issues}.values()
     other_reasons = [because(f"It also {issue.text}.", about=issue.cause) for issue in others]
     steps = [step for issue in issues for step in issue.steps]
-    return answer(obj, f"{name} {first.text}.", [*other_reasons, *reasons], steps, cause=first.cause)
+    return build_response(obj, f"{name} {first.text}.", [*other_reasons, *reasons], steps, cause=first.cause)
 
 
 def check_freshness(status: Status, controller: str, scope: str = "") -> Issue | None:
@@ -62,10 +73,10 @@ def check_freshness(status: Status, controller: str, scope: str = "") -> Issue |
 
 def edit_step(obj: Any, purpose: str) -> Step:
     """The step that opens an object in an editor."""
-    return f"ctl edit {named(obj)}{within(obj)}", purpose
+    return f"ctl edit {object_arg(obj)}{namespace_flag(obj)}", purpose
 
 
-def grant_step(obj: Any, target: Reference, world: World) -> Step:
+def grant_step(obj: Any, target: Reference, world: ClusterView) -> Step:
     """The step that creates a ReferenceGrant for a reference of ``obj``."""
     kind, namespace, grants = kind_name(obj), obj.metadata.namespace, world.custom_kind(names.GRANTS)
     manifest = {
@@ -84,11 +95,11 @@ def grant_step(obj: Any, target: Reference, world: World) -> Step:
 # -- GatewayClasses --------------------------------------------------------------------------------------------------
 
 
-def why_class(gateway_class: Any, world: World) -> pb.WhyResponse:
+def why_class(gateway_class: Any, world: ClusterView) -> pb.WhyResponse:
     """Explain whether a GatewayClass is accepted, and list its Gateways."""
     gateways = gateways_of(gateway_class, world)
     reasons = [because(f"Gateway {meta.key(gateway)} uses it.", about=gateway) for gateway in gateways[:10]]
-    steps = [(f"ctl tree {named(gateway_class)}", "show its Gateways and their routes")] if gateways else []
+    steps = [(f"ctl tree {object_arg(gateway_class)}", "show its Gateways and their routes")] if gateways else []
     healthy = f"is accepted by the controller {spec_of(gateway_class).get('controllerName')}"
     return report(gateway_class, class_issues(gateway_class), reasons, healthy, steps)
 
@@ -104,19 +115,19 @@ def class_issues(gateway_class: Any) -> list[Issue]:
     return []
 
 
-def gateways_of(gateway_class: Any, world: World) -> list[Any]:
+def gateways_of(gateway_class: Any, world: ClusterView) -> list[Any]:
     """The Gateways of a class; none if the caller may not list those of all namespaces."""
     gateways = world.visible(names.GATEWAYS) or ()
     return [gateway for gateway in gateways if spec_of(gateway).get("gatewayClassName") == gateway_class.metadata.name]
 
 
-def class_of(gateway: Any, world: World) -> Any | None:
+def class_of(gateway: Any, world: ClusterView) -> Any | None:
     """The GatewayClass of a Gateway, if it exists and the caller may see it."""
     name = spec_of(gateway).get("gatewayClassName")
     return next((obj for obj in world.visible(names.CLASSES) or () if obj.metadata.name == name), None)
 
 
-def controller_of(gateway: Any, world: World) -> str:
+def controller_of(gateway: Any, world: ClusterView) -> str:
     """The name of a Gateway's controller; "" if it is not known."""
     gateway_class = class_of(gateway, world)
     return str(spec_of(gateway_class).get("controllerName", "")) if gateway_class is not None else ""
@@ -125,7 +136,7 @@ def controller_of(gateway: Any, world: World) -> str:
 # -- Gateways --------------------------------------------------------------------------------------------------------
 
 
-def why_gateway(gateway: Any, world: World) -> pb.WhyResponse:
+def why_gateway(gateway: Any, world: ClusterView) -> pb.WhyResponse:
     """Explain a Gateway: its class, listeners, certificates and addresses."""
     reasons, listeners = [], listeners_of(gateway)
     if controller := controller_of(gateway, world):
@@ -141,17 +152,17 @@ def why_gateway(gateway: Any, world: World) -> pb.WhyResponse:
         for event in [event for event in world.events(service) if event.type == "Warning"][-2:]:
             text = f"Service {service.metadata.name}, {ago(event.lastTimestamp, world.now)}: {sentence(event.message)}"
             reasons.append(because(text, about=service))
-    steps = [(f"ctl url {named(gateway)}{within(gateway)}", "print its URL")]
-    return report(gateway, issues, reasons, f"is programmed at {listed(addresses_of(gateway))}", steps)
+    steps = [(f"ctl url {object_arg(gateway)}{namespace_flag(gateway)}", "print its URL")]
+    return report(gateway, issues, reasons, f"is programmed at {join_names(addresses_of(gateway))}", steps)
 
 
-def service_of(gateway: Any, world: World) -> Any | None:
+def service_of(gateway: Any, world: ClusterView) -> Any | None:
     """The Service that knarr has created for a Gateway."""
     service = world.peek("services", service_key(gateway))
     return service if service is not None and meta.is_controlled_by(service, gateway) else None
 
 
-def gateway_issues(gateway: Any, listeners: Sequence[Listener], world: World) -> Iterator[Issue]:
+def gateway_issues(gateway: Any, listeners: Sequence[Listener], world: ClusterView) -> Iterator[Issue]:
     """The problems of a Gateway that affect some of its listeners, the root cause first."""
     status = own_status(gateway)
     if meta.is_deleting(gateway):
@@ -164,7 +175,7 @@ def gateway_issues(gateway: Any, listeners: Sequence[Listener], world: World) ->
         yield from _serving_issues(gateway, status, listeners, world)
 
 
-def _check_class(gateway: Any, status: Status, world: World) -> Issue | None:
+def _check_class(gateway: Any, status: Status, world: ClusterView) -> Issue | None:
     name, gateway_class = spec_of(gateway).get("gatewayClassName", ""), class_of(gateway, world)
     if gateway_class is not None:
         is_working = status.is_true("Programmed") and not status.outdated
@@ -181,7 +192,7 @@ def _check_class(gateway: Any, status: Status, world: World) -> Issue | None:
     return Issue(text, [*steps, ("ctl get gatewayclasses", "list the classes")])
 
 
-def _serving_issues(gateway: Any, status: Status, listeners: Sequence[Listener], world: World) -> Iterator[Issue]:
+def _serving_issues(gateway: Any, status: Status, listeners: Sequence[Listener], world: ClusterView) -> Iterator[Issue]:
     is_programmed, service = status.is_true("Programmed"), service_of(gateway, world)
     # While the Gateway is not programmed, its listeners only repeat that.
     types = ("Conflicted", "Accepted", "ResolvedRefs", *(["Programmed"] if is_programmed else []))
@@ -189,7 +200,7 @@ def _serving_issues(gateway: Any, status: Status, listeners: Sequence[Listener],
     for listener, failure in failures:
         steps = [*_certificate_steps(gateway, listener, world), edit_step(gateway, "correct the listener")]
         yield Issue(f"has a problem with listener {listener}: {failure}", steps)
-    steps = [(f"ctl describe {named(service or gateway)}{within(gateway)}", "show its events")]
+    steps = [(f"ctl describe {object_arg(service or gateway)}{namespace_flag(gateway)}", "show its events")]
     if not is_programmed and not (failures and status.reason("Programmed") == "Invalid"):
         failure = status.failure("Accepted", "Programmed") or "its controller has not reported the condition yet"
         yield Issue(f"is not programmed: {failure}", steps)
@@ -200,7 +211,7 @@ def _serving_issues(gateway: Any, status: Status, listeners: Sequence[Listener],
             yield Issue(f"has a port that is not open: {text}", steps)
 
 
-def _certificate_steps(gateway: Any, listener: Listener, world: World) -> Iterator[Step]:
+def _certificate_steps(gateway: Any, listener: Listener, world: ClusterView) -> Iterator[Step]:
     reason = listener.status.reason("ResolvedRefs") if listener.status.failure("ResolvedRefs") else ""
     for ref in listener.certificates:
         if reason == "RefNotPermitted" and ref.namespace != gateway.metadata.namespace:

@@ -7,8 +7,18 @@ from typing import Any
 from control.api import claims, meta
 from control.controllers.claims import plan
 from control.insight import remedies
-from control.insight.words import ago, answer, because, count, kind_name, listed, named, sentence, within
-from control.insight.world import World
+from control.insight.words import (
+    ago,
+    because,
+    build_response,
+    count,
+    join_names,
+    kind_name,
+    namespace_flag,
+    object_arg,
+    sentence,
+)
+from control.insight.world import ClusterView
 from protos.k8s import core_v1_pb2 as core
 from protos.knarr import insight_pb2 as pb
 
@@ -18,39 +28,43 @@ BAD_IF_TRUE = ("Pressure", "Unavailable", "Failure", "Failed", "Remaining")
 """Suffixes of the condition types that report a problem when they are True."""
 
 
-def why_claim(claim: core.PersistentVolumeClaim, world: World) -> pb.WhyResponse:
+def why_claim(claim: core.PersistentVolumeClaim, world: ClusterView) -> pb.WhyResponse:
     """Explain a claim with the plan of its controller."""
     name = f"Claim {claim.metadata.name}"
     if claims.is_bound(claim) and claim.status.phase == "Bound":
-        return answer(claim, f"{name} is bound to volume {claim.spec.volumeName}.", is_problem=False)
+        return build_response(claim, f"{name} is bound to volume {claim.spec.volumeName}.", is_problem=False)
     volumes = list(world.list("persistentvolumes"))
     storage_class = world.get("storageclasses", claim.spec.storageClassName)
-    actions = plan(claim, volumes, storage_class, _reach(claim, world))
+    actions = plan(claim, volumes, storage_class, _reachability_check(claim, world))
     if actions.volume is not None:
         text = f"{name} is about to be bound to volume {actions.volume.metadata.name}."
-        return answer(claim, text, is_problem=False)
-    mismatches = [because(f"Volume {v.metadata.name} does not match: {claims.misfit(v, claim)}.") for v in volumes]
+        return build_response(claim, text, is_problem=False)
+    mismatches = [
+        because(f"Volume {v.metadata.name} does not match: {claims.mismatch_reason(v, claim)}.") for v in volumes
+    ]
     if actions.reason == "WaitForFirstConsumer":
         users = [p for p in world.list("pods", claim.metadata.namespace) if claim.metadata.name in claims.used_by(p)]
         if not users:
             text = f"{name} is not bound yet, because no pod uses it: its storage class waits for the first consumer."
-            return answer(claim, text, is_problem=False)
-        return answer(claim, f"{name} is waiting for {named(users[0])} to be scheduled.", cause=users[0])
+            return build_response(claim, text, is_problem=False)
+        return build_response(claim, f"{name} is waiting for {object_arg(users[0])} to be scheduled.", cause=users[0])
     steps = [("ctl get storageclasses", "list the storage classes; the default class provisions volumes automatically")]
     class_name, cause = claim.spec.storageClassName, sentence(actions.message)
     if actions.reason == "ProvisioningFailed" and storage_class is None:
         cause = f"its storage class {class_name} does not exist." if world.lacks("storageclasses", class_name) else ""
-    return answer(claim, f"{name} is not bound" + (f": {cause}" if cause else "."), mismatches[:5], steps)
+    return build_response(claim, f"{name} is not bound" + (f": {cause}" if cause else "."), mismatches[:5], steps)
 
 
-def _reach(claim: core.PersistentVolumeClaim, world: World) -> Callable[[core.PersistentVolume], bool]:
+def _reachability_check(
+    claim: core.PersistentVolumeClaim, world: ClusterView
+) -> Callable[[core.PersistentVolume], bool]:
     name = claim.metadata.annotations.get(claims.SELECTED_NODE, "")
     node = world.get("nodes", name) if name else None
     labels = dict(node.metadata.labels) if node is not None else {}
-    return lambda volume: not name or claims.reachable(volume, labels, name)
+    return lambda volume: not name or claims.is_reachable(volume, labels, name)
 
 
-def why_node(node: core.Node, world: World) -> pb.WhyResponse:
+def why_node(node: core.Node, world: ClusterView) -> pb.WhyResponse:
     """Explain the conditions of a node."""
     name = f"Node {node.metadata.name}"
     ready = meta.find_condition(node.status.conditions, "Ready")
@@ -64,30 +78,34 @@ def why_node(node: core.Node, world: World) -> pb.WhyResponse:
             "A node is considered unreachable after 40 seconds. Its pods are replaced on other nodes after 5 minutes."
         )
         steps = [("ctl status", "check whether the kubelet on this host is running, or why it exited")]
-        return answer(node, text, [*last_report, note, *reasons], steps)
+        return build_response(node, text, [*last_report, note, *reasons], steps)
     if ready.status == "False":
         steps = [
             ("ctl status", "check the components on this host"),
             ("ctl doctor", "check the host for problems"),
         ]
-        return answer(
+        return build_response(
             node, f"{name} is not ready: {sentence(ready.message or ready.reason)}", [*last_report, *reasons], steps
         )
     if node.spec.unschedulable:
         text = f"{name} is ready, but unschedulable (cordoned)."
-        return answer(node, text, reasons, [(f"ctl uncordon {node.metadata.name}", "make it schedulable again")])
+        return build_response(
+            node, text, reasons, [(f"ctl uncordon {node.metadata.name}", "make it schedulable again")]
+        )
     if pressures:
-        resource_names = listed([condition.type.removesuffix("Pressure").lower() for condition in pressures])
+        resource_names = join_names([condition.type.removesuffix("Pressure").lower() for condition in pressures])
         steps = [("ctl top pods -A", "find the pods with the highest usage"), ("ctl top nodes", "show node usage")]
-        return answer(node, f"{name} is under {resource_names} pressure, so it accepts fewer pods.", reasons, steps)
-    return answer(node, f"{name} is ready.", last_report, is_problem=False)
+        return build_response(
+            node, f"{name} is under {resource_names} pressure, so it accepts fewer pods.", reasons, steps
+        )
+    return build_response(node, f"{name} is ready.", last_report, is_problem=False)
 
 
-def why_namespace(namespace: core.Namespace, world: World, kinds: Iterable[str]) -> pb.WhyResponse:
+def why_namespace(namespace: core.Namespace, world: ClusterView, kinds: Iterable[str]) -> pb.WhyResponse:
     """Explain why a namespace is still terminating. ``kinds`` are the plurals of all namespaced kinds."""
     name = f"Namespace {namespace.metadata.name}"
     if not meta.is_deleting(namespace):
-        return answer(namespace, f"{name} is active.", is_problem=False)
+        return build_response(namespace, f"{name} is active.", is_problem=False)
     reasons, steps = [], {}
     for plural in kinds:
         remaining = list(world.list(plural, namespace.metadata.name))
@@ -99,29 +117,31 @@ def why_namespace(namespace: core.Namespace, world: World, kinds: Iterable[str])
             for finalizer, number in finalizers.items()
         ]
         reasons.append(
-            because(f"{plural}: {listed([obj.metadata.name for obj in remaining])}", details, about=remaining[0])
+            because(f"{plural}: {join_names([obj.metadata.name for obj in remaining])}", details, about=remaining[0])
         )
-        steps[f"ctl why {named(remaining[0])} -n {namespace.metadata.name}"] = "find out why this object still exists"
+        steps[f"ctl why {object_arg(remaining[0])} -n {namespace.metadata.name}"] = (
+            "find out why this object still exists"
+        )
     reasons += [
         because(sentence(condition.message))
         for condition in namespace.status.conditions
         if condition.type == "NamespaceDeletionContentFailure" and condition.status == "True"
     ]
     text = f"{name} is being deleted, and is waiting for {'its remaining objects' if reasons else 'its finalizers'}."
-    return answer(namespace, text, reasons, list(steps.items())[:3])
+    return build_response(namespace, text, reasons, list(steps.items())[:3])
 
 
-def why_anything(obj: Any, world: World) -> pb.WhyResponse:
+def why_generic(obj: Any, world: ClusterView) -> pb.WhyResponse:
     """Explain an object of any kind from what all kinds have: deletion, conditions and events."""
     name = f"{kind_name(obj)} {obj.metadata.name}"
     if meta.is_deleting(obj):
-        finalizers = listed(list(obj.metadata.finalizers))
+        finalizers = join_names(list(obj.metadata.finalizers))
         notes = ["The controller that set a finalizer removes it after cleaning up."]
         if not obj.metadata.finalizers:
-            return answer(obj, f"{name} is being deleted.")
-        show = f"ctl get {named(obj)}{within(obj)} -o yaml", "show its finalizers"
+            return build_response(obj, f"{name} is being deleted.")
+        show = f"ctl get {object_arg(obj)}{namespace_flag(obj)} -o yaml", "show its finalizers"
         text = f"{name} is being deleted, and is waiting for the finalizer {finalizers}."
-        return answer(obj, text, notes, [show, remedies.without_finalizers(obj)])
+        return build_response(obj, text, notes, [show, remedies.without_finalizers(obj)])
     conditions = getattr(getattr(obj, "status", None), "conditions", ())
     problems = [
         because(f"{condition.type}: {sentence(condition.message or condition.reason or condition.status)}")
@@ -131,5 +151,5 @@ def why_anything(obj: Any, world: World) -> pb.WhyResponse:
     warnings = [event for event in world.events(obj) if event.type == "Warning"][-3:]
     problems += [because(f"{ago(event.lastTimestamp, world.now)}: {sentence(event.message)}") for event in warnings]
     if problems:
-        return answer(obj, f"{name} reports a problem.", problems)
-    return answer(obj, f"{name} reports no problems.", is_problem=False)
+        return build_response(obj, f"{name} reports a problem.", problems)
+    return build_response(obj, f"{name} reports no problems.", is_problem=False)

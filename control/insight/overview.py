@@ -6,10 +6,10 @@ from typing import Any
 from control.api import meta
 from control.api.gateway import names as gateway_api
 from control.insight import remedies, workloads
-from control.insight.tree import COUNTED, state_of
-from control.insight.why import followed
-from control.insight.words import because, count, kind_name, listed
-from control.insight.world import World
+from control.insight.tree import REPLICATED_KINDS, state_of
+from control.insight.why import explain_with_causes
+from control.insight.words import because, count, join_names, kind_name
+from control.insight.world import ClusterView
 from protos.knarr import insight_pb2 as pb
 
 PLURALS = (
@@ -21,10 +21,10 @@ EXPLAINED_MAX = 200
 """The maximum number of objects to check. Each may cost a scheduler run or requests to a node."""
 
 
-def overview(world: World, namespace: str, plural: str = "") -> pb.WhyResponse:
+def overview(world: ClusterView, namespace: str, plural: str = "") -> pb.WhyResponse:
     """The problems in a namespace ("" for all), or only those of one kind. A workload represents its pods."""
     objects = sorted(_objects(world, namespace, plural), key=lambda obj: not state_of(obj, world)[1])
-    results = [(obj, followed(obj, world)) for obj in objects[:EXPLAINED_MAX]]
+    results = [(obj, explain_with_causes(obj, world)) for obj in objects[:EXPLAINED_MAX]]
     problems = sorted(
         ((obj, result) for obj, result in results if result.is_problem), key=lambda it: _rank(it[0], world)
     )
@@ -37,11 +37,13 @@ def overview(world: World, namespace: str, plural: str = "") -> pb.WhyResponse:
     if len(objects) > EXPLAINED_MAX:
         response.reasons.append(because(f"Checked {EXPLAINED_MAX} of {len(objects)} objects, those not ready first."))
     if hidden := [resource for resource in ([plural] if plural else PLURALS) if resource in world.hidden]:
-        response.reasons.append(because(f"You may not list {listed(hidden, len(hidden))}, so they were not checked."))
+        response.reasons.append(
+            because(f"You may not list {join_names(hidden, len(hidden))}, so they were not checked.")
+        )
     return response
 
 
-def _objects(world: World, namespace: str, plural: str) -> Iterator[Any]:
+def _objects(world: ClusterView, namespace: str, plural: str) -> Iterator[Any]:
     if plural:
         yield from world.list(plural, namespace)
         return
@@ -52,11 +54,11 @@ def _objects(world: World, namespace: str, plural: str) -> Iterator[Any]:
         yield from world.list(gateway_api.CLASSES)
 
 
-def _rank(obj: Any, world: World) -> int:
+def _rank(obj: Any, world: ClusterView) -> int:
     """Sort key: unready nodes, workloads without a ready pod, objects that refer to pods, then partial failures."""
     kind = kind_name(obj)
     if kind == "Node":
         return 3 if meta.condition_is(obj.status.conditions, "Ready") else 0
-    if kind in COUNTED:
-        return 3 if workloads.ready(workloads.pods_of(obj, world)) else 1
+    if kind in REPLICATED_KINDS:
+        return 3 if workloads.count_ready(workloads.pods_of(obj, world)) else 1
     return 1 if kind in ("Pod", "Job", "CronJob") else 2

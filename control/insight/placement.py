@@ -9,10 +9,10 @@ from typing import TYPE_CHECKING, Any
 from control.api import claims, meta, resources
 from control.api.codec import to_json
 from control.insight import remedies
-from control.insight.words import Step, amount, because, count, listed, named, sentence, within
-from control.insight.world import World
+from control.insight.words import Step, amount, because, count, join_names, namespace_flag, object_arg, sentence
+from control.insight.world import ClusterView
 from control.scheduler.cache import Cache, NodeInfo, PodRecord, record_of
-from control.scheduler.decision import Decision, decide, surroundings
+from control.scheduler.decision import Decision, decide, inter_pod_constraints
 from control.scheduler.filters import FILTERS, affinity
 from control.scheduler.preemption import plan_preemption
 from control.scheduler.scores import SCORES
@@ -21,9 +21,9 @@ from protos.k8s import core_v1_pb2 as core
 from protos.knarr import insight_pb2 as pb
 
 if TYPE_CHECKING:
-    from control.scheduler.devices.claimed import Claimed
+    from control.scheduler.devices.claimed import PodClaims
 
-SCORE_WORDS = {
+SCORE_DESCRIPTIONS = {
     "least-allocated": "free CPU and memory",
     "balanced": "balanced use of CPU and memory",
     "spread": "few pods of the same workload",
@@ -31,14 +31,14 @@ SCORE_WORDS = {
     "preferred-neighbours": "the pod's preferred pod affinity and spread",
     "preferred-taints": "few PreferNoSchedule taints",
 }
-OWN_TAINTS = "node.kubernetes.io/"
+CONDITION_TAINT_PREFIX = "node.kubernetes.io/"
 """The prefix of the taints that are derived from node conditions. If a user removes one, it is added again."""
 
 
 class Placement:
     """The scheduler's decision for a pod in a given cluster state, and the inputs of that decision."""
 
-    def __init__(self, pod: core.Pod, world: World) -> None:
+    def __init__(self, pod: core.Pod, world: ClusterView) -> None:
         self.world = world
         self.pod = pod
         if pod.spec.nodeName:  # evaluate the pod as it was before it was scheduled
@@ -66,7 +66,7 @@ class Placement:
         def claim_of(name: str) -> core.PersistentVolumeClaim | None:
             return self.world.get("persistentvolumeclaims", f"{self.pod.metadata.namespace}/{name}")
 
-        neighbours = surroundings(
+        neighbours = inter_pod_constraints(
             self.pod, list(self.infos.values()), lambda key: self.world.get("pods", key), labels_of
         )
         storage, names = NO_STORAGE, claims.used_by(self.pod)
@@ -84,12 +84,12 @@ class Placement:
         claimed = self._device_claims() if self.pod.spec.resourceClaims else None
         return replace(record_of(self.pod), storage=storage, neighbours=neighbours, claimed=claimed)
 
-    def _device_claims(self) -> "Claimed":
-        from control.scheduler.devices.claimed import claimed_of, taken_by
+    def _device_claims(self) -> "PodClaims":
+        from control.scheduler.devices.claimed import pod_claims_of, taken_by
         from control.scheduler.devices.inventory import inventory_of
 
         key = f"{self.pod.metadata.namespace}/"
-        return claimed_of(
+        return pod_claims_of(
             self.pod,
             lambda name: self.world.get("resourceclaims", key + name),
             inventory_of(self.world.list("resourceslices")),
@@ -128,7 +128,7 @@ class Placement:
                     self._describe_rejection(verdict.refused_by, verdict.reasons, self.infos[verdict.node])
                 ].append(verdict.node)
         return [
-            because(f"{'Node' if len(names) == 1 else 'Each of the nodes'} {listed(names)} {text}")
+            because(f"{'Node' if len(names) == 1 else 'Each of the nodes'} {join_names(names)} {text}")
             for text, names in sorted(nodes_by_reason.items(), key=lambda item: -len(item[1]))
         ]
 
@@ -140,13 +140,13 @@ class Placement:
             return "is unschedulable (cordoned)."
         if filter_ == "taints":
             taint = _taint(reasons[0])
-            if taint.startswith(OWN_TAINTS):
-                return f"accepts no new pods while its state is {taint.removeprefix(OWN_TAINTS)}."
+            if taint.startswith(CONDITION_TAINT_PREFIX):
+                return f"accepts no new pods while its state is {taint.removeprefix(CONDITION_TAINT_PREFIX)}."
             return f"has the taint {taint}, which the pod does not tolerate."
         if filter_ == "affinity" and (selector := dict(self.pod.spec.nodeSelector)):
             lacks = [f"{key}={value}" for key, value in selector.items() if info.labels.get(key) != value]
             if lacks:
-                return f"lacks the label {listed(lacks)}, which the pod's nodeSelector requires."
+                return f"lacks the label {join_names(lacks)}, which the pod's nodeSelector requires."
         if not reasons[0].startswith("node(s) "):
             return sentence(f"was rejected: {reasons[0]}")
         return sentence(reasons[0].removeprefix("node(s) ").replace("were ", "is ").replace("didn't", "does not"))
@@ -175,7 +175,7 @@ class Placement:
         filter_, reasons = verdict.refused_by, verdict.reasons
         if mismatch := affinity(self.pod, self.record, info):  # no node matches the pod's selector and affinity
             filter_, reasons = "affinity", tuple(mismatch)
-        if filter_ == "ready" or (filter_ == "taints" and _taint(reasons[0]).startswith(OWN_TAINTS)):
+        if filter_ == "ready" or (filter_ == "taints" and _taint(reasons[0]).startswith(CONDITION_TAINT_PREFIX)):
             return "", [], self.world.get("nodes", info.name)
         if filter_ == "volumes" and (claim := self._claim_obstacle()):
             return claim
@@ -192,7 +192,10 @@ class Placement:
             if self.world.lacks("persistentvolumeclaims", key):
                 spec = "{accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}"
                 text = f"{{apiVersion: v1, kind: PersistentVolumeClaim, metadata: {{name: {name}}}, spec: {spec}}}"
-                step = f"echo {quote(text)} | ctl create{within(self.pod)} -f -", "create it, with a new, empty volume"
+                step = (
+                    f"echo {quote(text)} | ctl create{namespace_flag(self.pod)} -f -",
+                    "create it, with a new, empty volume",
+                )
                 return f"Its claim {name} does not exist.", [step], None
             if claim is not None and not claims.is_bound(claim) and "unbound" in self.record.storage.missing:
                 return "", [], claim
@@ -224,7 +227,10 @@ class Placement:
             pods = world.list("pods", pod.metadata.namespace)
             placed = sum(bool(other.spec.nodeName) and remedies.top_owner(other, world) is top for other in pods)
             if placed and hasattr(top.spec, "replicas") and placed < top.spec.replicas:
-                yield f"ctl scale {named(top)}{within(top)} --replicas={placed}", "scale down to the pods that fit"
+                yield (
+                    f"ctl scale {object_arg(top)}{namespace_flag(top)} --replicas={placed}",
+                    "scale down to the pods that fit",
+                )
         yield remedies.manifest(pod, world, "show its requirements")
 
     def _reduce_requests(self, reasons: tuple[str, ...], info: NodeInfo) -> Iterator[Step]:
@@ -251,7 +257,7 @@ class Placement:
         plan = plan_preemption(self.pod, self.record, self.infos.values())
         if plan is None:
             return ""
-        victims = listed([victim.key for victim in plan.victims])
+        victims = join_names([victim.key for victim in plan.victims])
         return f"Its priority is higher than that of {victims} on node {plan.node}, which it can preempt."
 
     def choice(self, node: str) -> list[pb.Reason]:
@@ -269,7 +275,8 @@ class Placement:
         best, reasons = fitting[0], []
         for verdict in fitting[:5]:
             points = [
-                f"{points} of 100 for {SCORE_WORDS.get(name, name)}" + (f", times {weight}" if weight > 1 else "")
+                f"{points} of 100 for {SCORE_DESCRIPTIONS.get(name, name)}"
+                + (f", times {weight}" if weight > 1 else "")
                 for name, points in verdict.scores.items()
                 if (weight := SCORES[name][1]) and any(v.scores[name] != points for v in fitting)
             ]

@@ -11,28 +11,38 @@ from control.insight import remedies, running
 from control.insight.placement import Placement
 from control.insight.serving import traffic
 from control.insight.starting import why_stuck
-from control.insight.words import Step, ago, answer, because, count, listed, named, sentence, within
-from control.insight.world import World
+from control.insight.words import (
+    Step,
+    ago,
+    because,
+    build_response,
+    count,
+    join_names,
+    namespace_flag,
+    object_arg,
+    sentence,
+)
+from control.insight.world import ClusterView
 from protos.k8s import core_v1_pb2 as core
 from protos.knarr import insight_pb2 as pb
 
-ORDINARY = ("", "ContainerCreating", "PodInitializing", "CrashLoopBackOff")
+NORMAL_WAITING_REASONS = ("", "ContainerCreating", "PodInitializing", "CrashLoopBackOff")
 """The reasons of a waiting container that do not indicate a failure to start."""
-SETTLED_S = 10
+STABLE_S = 10
 """A container that has run this long after a restart no longer counts as crashing, in seconds."""
 
 
-def why_pod(pod: core.Pod, world: World, placement: Placement | None) -> pb.WhyResponse:
+def why_pod(pod: core.Pod, world: ClusterView, placement: Placement | None) -> pb.WhyResponse:
     """Explain the state of a pod. ``placement``: the scheduler's decision, if the caller may see nodes."""
     if meta.is_deleting(pod):
         return _explain_terminating(pod, world)
     if pod.status.phase in ("Succeeded", "Failed"):
-        return _over(pod, world)
+        return _explain_finished(pod, world)
     if not pod.spec.nodeName:
         return _explain_unscheduled(pod, world, placement)
     if blocked := _explain_not_running(pod, world):
         return blocked
-    return _running(pod, world, placement)
+    return _explain_running(pod, world, placement)
 
 
 def _name(pod: core.Pod) -> str:
@@ -42,35 +52,37 @@ def _name(pod: core.Pod) -> str:
 # -- not scheduled ----------------------------------------------------------------------------------------------------
 
 
-def _explain_unscheduled(pod: core.Pod, world: World, placement: Placement | None) -> pb.WhyResponse:
+def _explain_unscheduled(pod: core.Pod, world: ClusterView, placement: Placement | None) -> pb.WhyResponse:
     if gates := [gate.name for gate in pod.spec.schedulingGates]:
-        text = f"{_name(pod)} is pending: it has the scheduling gate {listed(gates)}."
-        command = f"ctl patch {named(pod)}{within(pod)} {remedies.as_patch({'spec': {'schedulingGates': None}})}"
+        text = f"{_name(pod)} is pending: it has the scheduling gate {join_names(gates)}."
+        command = (
+            f"ctl patch {object_arg(pod)}{namespace_flag(pod)} {remedies.as_patch({'spec': {'schedulingGates': None}})}"
+        )
         notes = ["The pod is not scheduled until the controller that set the gate removes it."]
-        return answer(pod, text, notes, [(command, "remove the gate manually")])
+        return build_response(pod, text, notes, [(command, "remove the gate manually")])
     scheduler = pod.spec.schedulerName or "default-scheduler"
     if scheduler != "default-scheduler":
         text = f"{_name(pod)} is pending: it specifies the scheduler {scheduler}, which has not scheduled it."
         step = remedies.patch(pod, world, {"schedulerName": "default-scheduler"}, "use the default scheduler")
-        return answer(pod, text, ["The default scheduler ignores such pods."], [step])
+        return build_response(pod, text, ["The default scheduler ignores such pods."], [step])
     if placement is None:
         condition = meta.find_condition(pod.status.conditions, "PodScheduled")
         message = condition.message if condition is not None else "the scheduler has not decided yet"
         text = f"{_name(pod)} is pending: {sentence(message)}"
-        return answer(pod, text, ["You may not list nodes, so the reasons for each node are omitted."])
+        return build_response(pod, text, ["You may not list nodes, so the reasons for each node are omitted."])
     decision = placement.decision
     if not decision.verdicts:
         steps = [("ctl status", "check that the kubelet is running; it registers the node")]
-        return answer(pod, f"{_name(pod)} is pending: the cluster has no nodes.", steps=steps)
+        return build_response(pod, f"{_name(pod)} is pending: the cluster has no nodes.", steps=steps)
     if decision.node is not None:
         text = f"{_name(pod)} is pending, but node {decision.node} has room for it now."
         notes = ["The scheduler retries within seconds. If the pod stays pending, the scheduler is not running."]
-        response = answer(pod, text, notes, [("ctl status", "check that the scheduler is running")])
+        response = build_response(pod, text, notes, [("ctl status", "check that the scheduler is running")])
     else:
         obstacle, steps, cause = placement.obstacle()
         text = f"{_name(pod)} is pending: no node can run it. {obstacle}".strip()
         reasons = [reason for reason in placement.refusals() if reason.text != obstacle]
-        response = answer(pod, text, [*reasons, *filter(None, [placement.preemption()])], steps, cause=cause)
+        response = build_response(pod, text, [*reasons, *filter(None, [placement.preemption()])], steps, cause=cause)
     response.nodes.extend(placement.verdicts(""))
     return response
 
@@ -78,17 +90,17 @@ def _explain_unscheduled(pod: core.Pod, world: World, placement: Placement | Non
 # -- scheduled, but not running ---------------------------------------------------------------------------------------
 
 
-def _explain_not_running(pod: core.Pod, world: World) -> pb.WhyResponse | None:
+def _explain_not_running(pod: core.Pod, world: ClusterView) -> pb.WhyResponse | None:
     """Why the containers of a pod are not running; None if they are."""
     name = pod.spec.nodeName
     node = world.get("nodes", name)
     if node is not None and not meta.condition_is(node.status.conditions, "Ready"):
-        return answer(pod, f"{_name(pod)} is on a node that is not ready.", cause=node)
+        return build_response(pod, f"{_name(pod)} is on a node that is not ready.", cause=node)
     if world.lacks("nodes", name):
         steps = [("ctl get nodes", "list the nodes; pods on nodes that do not exist are deleted after a while")]
-        return answer(pod, f"{_name(pod)} is on node {name}, which does not exist.", steps=steps)
+        return build_response(pod, f"{_name(pod)} is on node {name}, which does not exist.", steps=steps)
     for status in (*pod.status.initContainerStatuses, *pod.status.containerStatuses):
-        if status.state.waiting.reason not in ORDINARY:
+        if status.state.waiting.reason not in NORMAL_WAITING_REASONS:
             return why_stuck(pod, status.name, status.state.waiting.reason, status.state.waiting.message, world)
         if status.state.terminated.reason == "ContainerStatusUnknown":
             return _explain_missing_container(pod)
@@ -102,7 +114,9 @@ def _explain_not_running(pod: core.Pod, world: World) -> pb.WhyResponse | None:
 def _explain_missing_container(pod: core.Pod) -> pb.WhyResponse:
     text = f"{_name(pod)} is not running: node {pod.spec.nodeName} no longer has its container."
     notes = ["After a restore or a reboot, the kubelet restarts the pod and then reports anything that is missing."]
-    return answer(pod, text, notes, [(f"ctl why {named(pod)}{within(pod)}", "check again in a few seconds")])
+    return build_response(
+        pod, text, notes, [(f"ctl why {object_arg(pod)}{namespace_flag(pod)}", "check again in a few seconds")]
+    )
 
 
 def _is_crashing(pod: core.Pod, status: core.ContainerStatus, now: float) -> bool:
@@ -112,59 +126,59 @@ def _is_crashing(pod: core.Pod, status: core.ContainerStatus, now: float) -> boo
         spec = remedies.container_named(pod, status.name)
         restarts_on_success = should_restart(spec, pod.spec, 0) and not remedies.is_init(pod, status.name)
         return restarts_on_success or state.terminated.exitCode != 0
-    was_short = last.finishedAt.seconds - last.startedAt.seconds < SETTLED_S
-    is_fresh = status.restartCount > 1 and was_short and now - state.running.startedAt.seconds < SETTLED_S
+    was_short = last.finishedAt.seconds - last.startedAt.seconds < STABLE_S
+    is_fresh = status.restartCount > 1 and was_short and now - state.running.startedAt.seconds < STABLE_S
     return is_fresh or state.waiting.reason == "CrashLoopBackOff"
 
 
-def _explain_exit(pod: core.Pod, status: core.ContainerStatus, world: World) -> pb.WhyResponse:
-    last = running.last_end(status)
+def _explain_exit(pod: core.Pod, status: core.ContainerStatus, world: ClusterView) -> pb.WhyResponse:
+    last = running.last_termination(status)
     if last.reason in ("StartError", "ContainerCannotRun"):
         return why_stuck(pod, status.name, last.reason, last.message, world)
-    return running.why_ended(pod, status, world)
+    return running.why_exited(pod, status, world)
 
 
-def _explain_starting(pod: core.Pod, world: World) -> pb.WhyResponse:
+def _explain_starting(pod: core.Pod, world: ClusterView) -> pb.WhyResponse:
     if name := next(
         (status.name for status in pod.status.initContainerStatuses if status.state.HasField("running")), ""
     ):
         text = f"{_name(pod)} is starting: its init container {name} is running, and the others are waiting for it."
-        explanation = answer(pod, text, steps=[remedies.logs(pod, name, "show its logs")], is_problem=False)
+        explanation = build_response(pod, text, steps=[remedies.logs(pod, name, "show its logs")], is_problem=False)
         explanation.last_line = running.last_line(pod, name, world)
         return explanation
     events = world.events(pod)
     if events and events[-1].reason in ("FailedMount", "FailedAttachVolume", "FailedCreatePodSandBox", "Failed"):
         return why_stuck(pod, pod.spec.containers[0].name, events[-1].reason, events[-1].message, world)
     text = f"{_name(pod)} is starting on node {pod.spec.nodeName}."
-    return answer(pod, text, [sentence(event.message) for event in events[-1:]], is_problem=False)
+    return build_response(pod, text, [sentence(event.message) for event in events[-1:]], is_problem=False)
 
 
 # -- running ----------------------------------------------------------------------------------------------------------
 
 
-def _running(pod: core.Pod, world: World, placement: Placement | None) -> pb.WhyResponse:
-    problem, steps, container = _trouble(pod, world)
+def _explain_running(pod: core.Pod, world: ClusterView, placement: Placement | None) -> pb.WhyResponse:
+    problem, steps, container = _find_problem(pod, world)
     reasons: list[pb.Reason] = []
     for status in pod.status.containerStatuses:
         if status.restartCount and status.lastState.HasField("terminated"):
             last = status.lastState.terminated
             text = f"Container {status.name} has restarted {count(status.restartCount, 'time')}"
             text += f", most recently {ago(last.finishedAt, world.now)}."
-            reasons.append(because(text, [running.how_it_ended(last)]))
+            reasons.append(because(text, [running.describe_exit(last)]))
             steps.append(remedies.logs(pod, status.name, "show the logs of the previous container", previous=True))
     reasons += traffic(pod, world)
     if placement is not None:
         node = pod.spec.nodeName
         reasons.append(because(f"It is on node {node}.", placement.choice(node)))
     text = sentence(f"{_name(pod)} is running, but {problem}") if problem else f"{_name(pod)} is running and ready."
-    explanation = answer(pod, text, reasons, steps, is_problem=bool(problem))
+    explanation = build_response(pod, text, reasons, steps, is_problem=bool(problem))
     explanation.last_line = running.last_line(pod, container, world) if container else ""
     if placement is not None:
         explanation.nodes.extend(placement.verdicts(pod.spec.nodeName))
     return explanation
 
 
-def _trouble(pod: core.Pod, world: World) -> tuple[str, list[Step], str]:
+def _find_problem(pod: core.Pod, world: ClusterView) -> tuple[str, list[Step], str]:
     """The problem of a running pod as the end of a sentence, the next steps, and the affected container."""
     for status in pod.status.containerStatuses:
         name, spec = status.name, remedies.container_named(pod, status.name)
@@ -189,17 +203,17 @@ def _trouble(pod: core.Pod, world: World) -> tuple[str, list[Step], str]:
         return "", [], ""
     gates = [gate.conditionType for gate in pod.spec.readinessGates]
     unmet = [gate for gate in gates if not meta.condition_is(pod.status.conditions, gate)]
-    cause = f": another controller must set its readiness gate {listed(unmet)}" if unmet else ""
+    cause = f": another controller must set its readiness gate {join_names(unmet)}" if unmet else ""
     return f"is not ready{cause}", [remedies.describe(pod, "show its conditions")], ""
 
 
 # -- terminated -------------------------------------------------------------------------------------------------------
 
 
-def _over(pod: core.Pod, world: World) -> pb.WhyResponse:
+def _explain_finished(pod: core.Pod, world: ClusterView) -> pb.WhyResponse:
     if pod.status.phase == "Succeeded":
         text = f"{_name(pod)} has completed: all its containers exited successfully."
-        return answer(pod, text, steps=[remedies.logs(pod, "", "show its logs")], is_problem=False)
+        return build_response(pod, text, steps=[remedies.logs(pod, "", "show its logs")], is_problem=False)
     if pod.status.reason == "Evicted":
         return _explain_eviction(pod, world)
     statuses = (*pod.status.initContainerStatuses, *pod.status.containerStatuses)
@@ -207,26 +221,28 @@ def _over(pod: core.Pod, world: World) -> pb.WhyResponse:
     if failed is not None and not pod.status.reason:
         return _explain_exit(pod, failed, world)
     text = f"{_name(pod)} has failed: {sentence(pod.status.message or pod.status.reason or 'its node gave no reason')}"
-    return answer(pod, text, steps=[remedies.describe(pod, "show its events")])
+    return build_response(pod, text, steps=[remedies.describe(pod, "show its events")])
 
 
-def _explain_eviction(pod: core.Pod, world: World) -> pb.WhyResponse:
+def _explain_eviction(pod: core.Pod, world: ClusterView) -> pb.WhyResponse:
     start, message = f"{_name(pod)} was evicted:", pod.status.message
     if match := re.search(r'EmptyDir volume "(.+)" exceeds the limit "(\d+(?:[KMGT]i|[kMGT])?)"', message):
         double = resources.text_of("memory", 2 * resources.amount("memory", match[2]))
         volume = {"name": match[1], "emptyDir": {"sizeLimit": double}}
         step = remedies.patch(pod, world, {"volumes": [volume]}, "double the limit")
-        return answer(pod, f"{start} its emptyDir {match[1]} exceeded its size limit of {match[2]}.", steps=[step])
+        return build_response(
+            pod, f"{start} its emptyDir {match[1]} exceeded its size limit of {match[2]}.", steps=[step]
+        )
     if re.search("exceeds the (total )?limit|exceeded its local", message):
         step = remedies.manifest(pod, world, "check its storage limits, and raise them")
-        return answer(pod, f"{start} it exceeded its ephemeral storage limit.", [sentence(message)], [step])
+        return build_response(pod, f"{start} it exceeded its ephemeral storage limit.", [sentence(message)], [step])
     node = pod.spec.nodeName
     steps = [(f"ctl why node/{node}", "check the node"), ("ctl top pods -A", "find the pods with the highest usage")]
     notes = [sentence(message), "Pods that use more than they requested are evicted first."]
-    return answer(pod, f"{start} node {node} was low on a resource.", notes, steps)
+    return build_response(pod, f"{start} node {node} was low on a resource.", notes, steps)
 
 
-def _explain_terminating(pod: core.Pod, world: World) -> pb.WhyResponse:
+def _explain_terminating(pod: core.Pod, world: ClusterView) -> pb.WhyResponse:
     remaining_s = pod.metadata.deletionTimestamp.seconds - world.now
     node = world.get("nodes", pod.spec.nodeName) if pod.spec.nodeName else None
     target = meta.find_condition(pod.status.conditions, "DisruptionTarget")
@@ -234,7 +250,7 @@ def _explain_terminating(pod: core.Pod, world: World) -> pb.WhyResponse:
     steps: list[Step] = []
     if pod.metadata.finalizers:
         reasons.append(
-            f"It has the finalizer {listed(list(pod.metadata.finalizers))}, which another controller must remove."
+            f"It has the finalizer {join_names(list(pod.metadata.finalizers))}, which another controller must remove."
         )
         steps.append(remedies.without_finalizers(pod))
     if node is not None and not meta.condition_is(node.status.conditions, "Ready"):
@@ -246,8 +262,10 @@ def _explain_terminating(pod: core.Pod, world: World) -> pb.WhyResponse:
         reasons.append(f"Its containers have {times.human_duration(remaining_s)} left to shut down gracefully.")
     elif not reasons:
         reasons.append("Its grace period has expired, and the kubelet is killing its containers.")
-    steps.append((f"ctl delete {named(pod)}{within(pod)} --grace-period=0 --force", "delete it immediately"))
-    return answer(
+    steps.append(
+        (f"ctl delete {object_arg(pod)}{namespace_flag(pod)} --grace-period=0 --force", "delete it immediately")
+    )
+    return build_response(
         pod,
         f"{_name(pod)} is being deleted.",
         reasons,

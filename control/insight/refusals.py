@@ -6,19 +6,19 @@ from typing import Any
 
 from control.api import resources
 from control.insight import remedies
-from control.insight.words import NAME, Finding, listed, named, within
-from control.insight.world import World
+from control.insight.words import NAME, Finding, join_names, namespace_flag, object_arg
+from control.insight.world import ClusterView
 
 WEBHOOKS = ("ValidatingWebhookConfiguration", "MutatingWebhookConfiguration")
 AMOUNTS = r"((?:[-\w./]+=\d+(?:\.\d+)?(?:[KMGTPE]i|[mkMGTPE])?(?:,(?=\S))?)+)"
 """A list such as ``pods=1,requests.cpu=500m``."""
 
 
-def why_refused(owner: Any, message: str, world: World) -> Finding:
+def why_rejected(owner: Any, message: str, world: ClusterView) -> Finding:
     """Explain the error ``message`` that the API server returned to the controller of ``owner``."""
-    flag = within(owner)
+    flag = namespace_flag(owner)
     if match := re.search(r'(calling|admission) webhook "([^"]+)"(?: denied the request)?:? ?(.*)', message):
-        return _webhook(owner, match[2], "" if match[1] == "calling" else match[3] or "no reason", world)
+        return _explain_webhook(owner, match[2], "" if match[1] == "calling" else match[3] or "no reason", world)
     if match := re.search(rf"exceeded quota: ({NAME}), requested: {AMOUNTS}, used: {AMOUNTS}, limited: (\S+)", message):
         return _explain_quota(match[1], match[2], match[3], match[4], flag)
     if match := re.search(rf"failed quota: ({NAME}): must specify (.*)", message):
@@ -30,7 +30,7 @@ def why_refused(owner: Any, message: str, world: World) -> Finding:
             if (missing := [name for section, name in names if section == part])
         ]
         step = remedies.change(owner, world, "set resources", " ".join(flags), "set the resources of its containers")
-        return f"quota {match[1]} requires {listed(['.'.join(pair) for pair in names])}", [step]
+        return f"quota {match[1]} requires {join_names(['.'.join(pair) for pair in names])}", [step]
     if match := re.search(rf"looking up service account {NAME}/({NAME})", message):
         step = f"ctl create serviceaccount {match[1]}{flag}", "create it; the pods are then created automatically"
         return f"its service account {match[1]} does not exist", [step]
@@ -53,13 +53,13 @@ def _explain_quota(quota: str, requested: str, used: str, limited: str, flag: st
     return f"quota {quota} allows {limited}, {used} is used, and another pod needs {requested}", steps
 
 
-def _webhook(owner: Any, name: str, refusal: str, world: World) -> Finding:
+def _explain_webhook(owner: Any, name: str, refusal: str, world: ClusterView) -> Finding:
     """``refusal`` is the webhook's own message, or "" if it did not respond."""
     problem = f"rejects its pods: {refusal}" if refusal else "is not responding"
     for kind in WEBHOOKS:
         for configuration in world.list(f"{kind.lower()}s"):
             if hook := next((webhook for webhook in configuration.Webhooks if webhook.name == name), None):
-                ref, service = named(configuration), hook.clientConfig.service
+                ref, service = object_arg(configuration), hook.clientConfig.service
                 steps = [(f"ctl get {ref} -o yaml", "show its rules and its address")]
                 if refusal:
                     steps.insert(0, remedies.manifest(owner, world, "check the template, and change what is rejected"))

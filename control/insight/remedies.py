@@ -5,8 +5,8 @@ from shlex import quote
 from typing import Any
 
 from control.api import meta
-from control.insight.words import Step, kind_name, named, within
-from control.insight.world import World
+from control.insight.words import Step, kind_name, namespace_flag, object_arg
+from control.insight.world import ClusterView
 from protos.k8s import core_v1_pb2 as core
 
 OWNERS = {
@@ -18,7 +18,7 @@ KEEPS_PODS = ("ReplicaSet", "ReplicationController", "StatefulSet")
 """These kinds do not replace a broken pod when their template changes."""
 
 
-def top_owner(obj: Any, world: World) -> Any:
+def top_owner(obj: Any, world: ClusterView) -> Any:
     """The top-level workload that owns an object and is visible to the caller; the object itself if there is none."""
     for _ in range(2):  # a Deployment's ReplicaSet, or a CronJob's Job, is between it and its pods
         owner = meta.controller_of(obj)
@@ -30,24 +30,24 @@ def top_owner(obj: Any, world: World) -> Any:
     return obj
 
 
-def change(obj: Any, world: World, verb: str, arguments: str, purpose: str) -> Step:
+def change(obj: Any, world: ClusterView, verb: str, arguments: str, purpose: str) -> Step:
     """The step ``ctl VERB WORKLOAD ARGUMENTS`` for a pod or a workload, with any extra commands that its kind needs."""
-    top, flag = top_owner(obj, world), within(obj)
-    kind, command = kind_name(top), f"ctl {verb} {named(top)}{flag} {arguments}"
+    top, flag = top_owner(obj, world), namespace_flag(obj)
+    kind, command = kind_name(top), f"ctl {verb} {object_arg(top)}{flag} {arguments}"
     if (owner := meta.controller_of(top)) is not None:
         ref = quote(f"{owner.kind.lower()}/{owner.name}")
-        return f"ctl edit {ref}{flag}", f"{purpose}; this owner would revert a change to {named(top)}"
+        return f"ctl edit {ref}{flag}", f"{purpose}; this owner would revert a change to {object_arg(top)}"
     if kind == "Job":
         return manifest(obj, world, f"a job is immutable: {purpose} in your file, then 'ctl replace --force -f FILE'")
     if kind == "Pod" and verb != "set image":
-        changed = f"ctl get {named(top)}{flag} -o yaml | ctl {verb} --local -f - {arguments} -o yaml"
+        changed = f"ctl get {object_arg(top)}{flag} -o yaml | ctl {verb} --local -f - {arguments} -o yaml"
         return f"{changed} | ctl replace --force -f -", f"{purpose}; a pod is immutable, so this replaces it"
     if kind in KEEPS_PODS and obj is not top:
-        return f"{command} && ctl delete {named(obj)}{flag}", f"{purpose}; only new pods get the change"
+        return f"{command} && ctl delete {object_arg(obj)}{flag}", f"{purpose}; only new pods get the change"
     return command, purpose
 
 
-def patch(obj: Any, world: World, spec: dict[str, Any], purpose: str) -> Step:
+def patch(obj: Any, world: ClusterView, spec: dict[str, Any], purpose: str) -> Step:
     """The step that merges ``spec`` into the spec of a pod, or into the template that it comes from."""
     kind, data = kind_name(top_owner(obj, world)), dict[str, Any](spec=spec)
     for field in {"Pod": (), "CronJob": ("template", "jobTemplate")}.get(kind, ("template",)):
@@ -55,7 +55,7 @@ def patch(obj: Any, world: World, spec: dict[str, Any], purpose: str) -> Step:
     return change(obj, world, "patch", as_patch(data), purpose)
 
 
-def patch_container(pod: core.Pod, world: World, name: str, fields: dict[str, Any], purpose: str) -> Step:
+def patch_container(pod: core.Pod, world: ClusterView, name: str, fields: dict[str, Any], purpose: str) -> Step:
     """The step that merges ``fields`` into one container."""
     group = "initContainers" if is_init(pod, name) else "containers"
     return patch(pod, world, {group: [{"name": name, **fields}]}, purpose)
@@ -68,18 +68,20 @@ def as_patch(data: Any) -> str:
 
 def without_finalizers(obj: Any) -> Step:
     """The step that removes the finalizers of an object, so that its deletion completes."""
-    command = f"ctl patch {named(obj)}{within(obj)} --type=merge {as_patch({'metadata': {'finalizers': None}})}"
+    command = (
+        f"ctl patch {object_arg(obj)}{namespace_flag(obj)} --type=merge {as_patch({'metadata': {'finalizers': None}})}"
+    )
     return command, "only if the finalizer's controller is permanently gone: this skips its cleanup"
 
 
-def manifest(obj: Any, world: World, purpose: str) -> Step:
+def manifest(obj: Any, world: ClusterView, purpose: str) -> Step:
     """The step that shows the user-written manifest from which an object derives."""
-    return f"ctl get {named(top_owner(obj, world))}{within(obj)} -o yaml", purpose
+    return f"ctl get {object_arg(top_owner(obj, world))}{namespace_flag(obj)} -o yaml", purpose
 
 
 def describe(pod: core.Pod, purpose: str) -> Step:
     """The step that shows a pod with its events."""
-    return f"ctl describe {named(pod)}{within(pod)}", purpose
+    return f"ctl describe {object_arg(pod)}{namespace_flag(pod)}", purpose
 
 
 def logs(pod: core.Pod, container: str, purpose: str, previous: bool = False) -> Step:
@@ -87,7 +89,10 @@ def logs(pod: core.Pod, container: str, purpose: str, previous: bool = False) ->
     container_flag = (
         f" -c {container}" if container and (len(pod.spec.containers) > 1 or is_init(pod, container)) else ""
     )
-    return f"ctl logs {pod.metadata.name}{container_flag}{' --previous' if previous else ''}{within(pod)}", purpose
+    return (
+        f"ctl logs {pod.metadata.name}{container_flag}{' --previous' if previous else ''}{namespace_flag(pod)}",
+        purpose,
+    )
 
 
 def is_init(pod: core.Pod, name: str) -> bool:

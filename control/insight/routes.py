@@ -27,8 +27,8 @@ from control.insight.gateways import (
     grant_step,
     report,
 )
-from control.insight.words import Step, because, listed, named, within
-from control.insight.world import World
+from control.insight.words import Step, because, join_names, namespace_flag, object_arg
+from control.insight.world import ClusterView
 from protos.knarr import insight_pb2 as pb
 
 ROUTES_MAX = 10
@@ -38,7 +38,7 @@ Check = Issue | pb.Reason
 """The result of a check: a problem, or a fact."""
 
 
-def why_route(route: Any, world: World) -> pb.WhyResponse:
+def why_route(route: Any, world: ClusterView) -> pb.WhyResponse:
     """Explain whether a route is served, and where it sends requests."""
     parents = parents_of(route)
     checks = [check for parent in parents for check in _check_parent(route, parent, world)]
@@ -48,22 +48,24 @@ def why_route(route: Any, world: World) -> pb.WhyResponse:
     checks += _check_rules(route, parents, world)
     issues = [check for check in checks if isinstance(check, Issue)]
     reasons = [check for check in checks if isinstance(check, pb.Reason)]
-    healthy = f"is accepted by {listed([*dict.fromkeys(name_from(route, parent.target) for parent in parents)])}"
-    return report(route, issues, reasons, healthy, [(f"ctl url {named(route)}{within(route)}", "print its URL")])
+    healthy = f"is accepted by {join_names([*dict.fromkeys(name_from(route, parent.target) for parent in parents)])}"
+    return report(
+        route, issues, reasons, healthy, [(f"ctl url {object_arg(route)}{namespace_flag(route)}", "print its URL")]
+    )
 
 
-def gateway_of(parent: Parent, world: World) -> Any | None:
+def gateway_of(parent: Parent, world: ClusterView) -> Any | None:
     """The Gateway that a parentRef names, if it exists and the caller may see it."""
     return world.peek(names.GATEWAYS, parent.target.key) if parent.is_gateway else None
 
 
-def is_missing(parent: Parent, world: World) -> bool:
+def is_missing(parent: Parent, world: ClusterView) -> bool:
     """Whether a parentRef names a Gateway that is known not to exist."""
     is_visible = parent.is_gateway and world.visible(names.GATEWAYS, parent.target.namespace) is not None
     return is_visible and gateway_of(parent, world) is None
 
 
-def routes_of(gateway: Any, world: World) -> list[Any]:
+def routes_of(gateway: Any, world: ClusterView) -> list[Any]:
     """The routes that name a Gateway: those of all namespaces if the caller may list them, else those of its own."""
     routes = [
         route
@@ -73,7 +75,7 @@ def routes_of(gateway: Any, world: World) -> list[Any]:
     return [route for route in routes if any(is_parent(gateway, parent) for parent in parents_of(route))]
 
 
-def add_routes(response: pb.WhyResponse, gateway: Any, world: World) -> None:
+def add_routes(response: pb.WhyResponse, gateway: Any, world: ClusterView) -> None:
     """Extend the explanation of a Gateway with the state of its routes."""
     routes = routes_of(gateway, world)
     results = [(route, why_route(route, world)) for route in routes[:ROUTES_MAX]]
@@ -86,14 +88,14 @@ def add_routes(response: pb.WhyResponse, gateway: Any, world: World) -> None:
     if failing and not response.is_problem:
         response.summary += f" {len(failing)} of its routes {'needs' if len(failing) == 1 else 'need'} attention."
         response.next.insert(
-            0, pb.Step(command=f"ctl why {named(failing[0])}{within(failing[0])}", purpose="explain it")
+            0, pb.Step(command=f"ctl why {object_arg(failing[0])}{namespace_flag(failing[0])}", purpose="explain it")
         )
 
 
 # -- parents ---------------------------------------------------------------------------------------------------------
 
 
-def _check_parent(route: Any, parent: Parent, world: World) -> Iterator[Check]:
+def _check_parent(route: Any, parent: Parent, world: ClusterView) -> Iterator[Check]:
     name, status, gateway = name_from(route, parent.target), parent.status, gateway_of(parent, world)
     if is_missing(parent, world):
         yield Issue(f"refers to {name}, which does not exist", _suggest_gateways(route, parent, world))
@@ -118,11 +120,11 @@ def _check_parent(route: Any, parent: Parent, world: World) -> Iterator[Check]:
     if gateway is None and parent.is_gateway:
         yield because(f"{name} was not checked: you may not list the Gateways of its namespace.")
     elif gateway is not None and is_accepted and addresses_of(gateway):
-        on = f", with listener {listed([str(listener) for listener in listeners])}" if listeners else ""
-        yield because(f"{name} has the address {listed(addresses_of(gateway))}{on}.", about=gateway)
+        on = f", with listener {join_names([str(listener) for listener in listeners])}" if listeners else ""
+        yield because(f"{name} has the address {join_names(addresses_of(gateway))}{on}.", about=gateway)
 
 
-def _suggest_gateways(route: Any, parent: Parent, world: World) -> list[Step]:
+def _suggest_gateways(route: Any, parent: Parent, world: ClusterView) -> list[Step]:
     target, steps = parent.target, []
     for gateway in world.visible(names.GATEWAYS) or ():
         if gateway.metadata.name == target.name:
@@ -142,7 +144,7 @@ def _suggest_acceptance(route: Any, parent: Parent, gateway: Any | None) -> list
     if reason == "NotAllowedByListeners":
         return [edit_step(gateway, "admit the route in allowedRoutes of a listener")]
     if reason in ("NoMatchingParent", "NoMatchingListenerHostname"):
-        steps.append((f"ctl why {named(gateway)}{within(gateway)}", "list the listeners"))
+        steps.append((f"ctl why {object_arg(gateway)}{namespace_flag(gateway)}", "list the listeners"))
     existing = [listener.name for listener in listeners_of(gateway)]
     if parent.section is not None and parent.section not in existing:
         for name in get_close_matches(parent.section, existing, 1, cutoff=0):
@@ -153,7 +155,7 @@ def _suggest_acceptance(route: Any, parent: Parent, gateway: Any | None) -> list
 # -- backends --------------------------------------------------------------------------------------------------------
 
 
-def _check_rules(route: Any, parents: list[Parent], world: World) -> Iterator[Check]:
+def _check_rules(route: Any, parents: list[Parent], world: ClusterView) -> Iterator[Check]:
     rules = list(rules_of(route))
     for status in (parent.status for parent in parents if not parent.status.outdated):
         if failure := status.failure("ResolvedRefs"):
@@ -175,7 +177,9 @@ def _check_rules(route: Any, parents: list[Parent], world: World) -> Iterator[Ch
             yield from _check_backend(route, backend, describe_requests(route, rule, backend), is_resolved, world)
 
 
-def _check_backend(route: Any, backend: Backend, requests: str, is_resolved: bool, world: World) -> Iterator[Check]:
+def _check_backend(
+    route: Any, backend: Backend, requests: str, is_resolved: bool, world: ClusterView
+) -> Iterator[Check]:
     """``is_resolved``: no condition reports an invalid reference."""
     target, name = backend.target, name_from(route, backend.target)
     if target.full_kind != "Service":
@@ -198,7 +202,7 @@ def _check_backend(route: Any, backend: Backend, requests: str, is_resolved: boo
             yield Issue(f"sends {requests} to {name}, which needs attention", cause=service)
 
 
-def _suggest_backend(route: Any, backend: Backend, reason: str, world: World) -> list[Step]:
+def _suggest_backend(route: Any, backend: Backend, reason: str, world: ClusterView) -> list[Step]:
     target = backend.target
     if reason == "RefNotPermitted":
         return [grant_step(route, target, world)] if target.namespace != route.metadata.namespace else []

@@ -10,8 +10,8 @@ from typing import Any
 from control.api import resources
 from control.api.restarts import should_restart
 from control.insight import remedies
-from control.insight.words import Finding, amount, answer, count, listed, sentence
-from control.insight.world import World
+from control.insight.words import Finding, amount, build_response, count, join_names, sentence
+from control.insight.world import ClusterView
 from protos.k8s import core_v1_pb2 as core
 from protos.knarr import insight_pb2 as pb
 
@@ -23,7 +23,7 @@ SIGNALS = {
     11: "SIGSEGV: a segmentation fault, which is a bug in the program",
     15: "SIGTERM: it was asked to terminate",
 }
-CODES = {
+EXIT_CODES = {
     126: "the file exists, but cannot be executed",
     127: "the command was not found in the image",
 }
@@ -40,19 +40,19 @@ FORBIDDEN = re.compile(
 """The API server's message for status 403. Logs are untrusted, so only safe characters are copied into a command."""
 
 
-def last_line(pod: core.Pod, container: str, world: World, previous: bool = False) -> str:
+def last_line(pod: core.Pod, container: str, world: ClusterView, previous: bool = False) -> str:
     """The last non-empty line of a log; "" if there is none, or the caller may not read the log."""
     lines = (re.sub(r"\x1b\[[0-9;]*m", "", line) for line in reversed(world.log(pod, container, previous)))
     line = "".join(char if char.isprintable() else " " for char in next(filter(str.strip, lines), "")).strip()
     return line if len(line) <= LINE_MAX else line[: LINE_MAX - 3] + "..."
 
 
-def last_end(status: core.ContainerStatus) -> core.ContainerStateTerminated:
+def last_termination(status: core.ContainerStatus) -> core.ContainerStateTerminated:
     """The most recent termination of a container."""
     return status.state.terminated if status.state.HasField("terminated") else status.lastState.terminated
 
 
-def how_it_ended(last: Any) -> str:
+def describe_exit(last: Any) -> str:
     """Describe the meaning of an exit code."""
     prefix = f"The container exited with code {last.exitCode}"
     if last.reason == "OOMKilled":
@@ -63,17 +63,17 @@ def how_it_ended(last: Any) -> str:
         return "The container exited successfully (exit code 0), but the pod's restartPolicy requires it to run."
     if last.exitCode > 128:
         return f"{prefix}, which is signal {SIGNALS.get(last.exitCode - 128, last.exitCode - 128)}."
-    return f"{prefix}, {CODES.get(last.exitCode, 'which the program chose: check its logs for the reason')}."
+    return f"{prefix}, {EXIT_CODES.get(last.exitCode, 'which the program chose: check its logs for the reason')}."
 
 
-def why_ended(pod: core.Pod, status: core.ContainerStatus, world: World) -> pb.WhyResponse:
+def why_exited(pod: core.Pod, status: core.ContainerStatus, world: ClusterView) -> pb.WhyResponse:
     """Explain a container that has failed permanently, or that exits after each start."""
-    last, previous = last_end(status), status.state.HasField("running")
+    last, previous = last_termination(status), status.state.HasField("running")
     spec = remedies.container_named(pod, status.name)
     is_final = pod.status.phase == "Failed" or not should_restart(spec, pod.spec, last.exitCode)
     start = f"Pod {pod.metadata.name} {'has failed' if is_final else 'is crash-looping'}: "
     start += f"{'init ' if remedies.is_init(pod, status.name) else ''}container {status.name}"
-    line, reasons = last_line(pod, status.name, world, previous), [how_it_ended(last)]
+    line, reasons = last_line(pod, status.name, world, previous), [describe_exit(last)]
     if not is_final:
         reasons.append(f"It has restarted {count(status.restartCount, 'time')}. The back-off grows with each restart.")
     steps = [remedies.logs(pod, status.name, "show the logs of the terminated container", previous)]
@@ -96,18 +96,18 @@ def why_ended(pod: core.Pod, status: core.ContainerStatus, world: World) -> pb.W
     else:
         how = f"with code {last.exitCode}" if last.exitCode else "successfully, but is expected to keep running"
         text = f"{start} exited {how}." + (f" Last log line: {line}" if line else "")
-    explanation = answer(pod, text, reasons, steps)
+    explanation = build_response(pod, text, reasons, steps)
     explanation.last_line = line
     return explanation
 
 
-def probe_event(pod: core.Pod, kind: str, world: World) -> Any | None:
+def probe_event(pod: core.Pod, kind: str, world: ClusterView) -> Any | None:
     """The newest event about a failure of the pod's ``liveness``, ``readiness`` or ``startup`` probes."""
     failures = (event for event in reversed(world.events(pod)) if event.reason == "Unhealthy")
     return next((event for event in failures if event.message.lower().startswith(kind)), None)
 
 
-def failing_probe(pod: core.Pod, name: str, kind: str, world: World) -> Finding:
+def failing_probe(pod: core.Pod, name: str, kind: str, world: ClusterView) -> Finding:
     """Why a probe of a container fails, and the steps that fix the probe."""
     spec, field = remedies.container_named(pod, name), f"{kind}Probe"
     handler = getattr(spec, field).handler
@@ -117,7 +117,7 @@ def failing_probe(pod: core.Pod, name: str, kind: str, world: World) -> Finding:
         port = port.intVal or next(
             (container_port.containerPort for container_port in spec.ports if container_port.name == port.strVal), 0
         )
-    if port and (problem := deafness(pod, port, "TCP", world)):
+    if port and (problem := port_problem(pod, port, "TCP", world)):
         fixes = [{field: {mechanism: {"port": other}}} for other in open_ports(pod, "TCP", world)][:1]
         steps = [remedies.patch_container(pod, world, name, fix, "probe the port that it listens on") for fix in fixes]
         return f"its {kind} probe uses port {port}, but {problem}", steps
@@ -131,22 +131,22 @@ def failing_probe(pod: core.Pod, name: str, kind: str, world: World) -> Finding:
     return f"its {kind} probe is failing" + (f": {detail}" if detail.strip() else ""), []
 
 
-def open_ports(pod: core.Pod, protocol: str, world: World) -> list[int]:
+def open_ports(pod: core.Pod, protocol: str, world: ClusterView) -> list[int]:
     """The ports on which a pod listens, excluding those on loopback addresses."""
     return sorted({port for address, port in _listening_sockets(pod, protocol, world) if not _is_loopback(address)})
 
 
-def deafness(pod: core.Pod, port: int, protocol: str, world: World) -> str:
+def port_problem(pod: core.Pod, port: int, protocol: str, world: ClusterView) -> str:
     """Why a pod refuses connections to a port, as the end of a sentence; "" if it listens there, or if unknown."""
     ports = open_ports(pod, protocol, world)
     if world.sockets(pod) is None or port in ports:
         return ""
     if address := next((address for address, number in _listening_sockets(pod, protocol, world) if number == port), ""):
         return f"the program listens only on {address}:{port}, which is not reachable from outside the pod"
-    return f"the program listens on {listed(list(map(str, ports))) if ports else f'no {protocol} port'}"
+    return f"the program listens on {join_names(list(map(str, ports))) if ports else f'no {protocol} port'}"
 
 
-def _listening_sockets(pod: core.Pod, protocol: str, world: World) -> Iterator[tuple[str, int]]:
+def _listening_sockets(pod: core.Pod, protocol: str, world: ClusterView) -> Iterator[tuple[str, int]]:
     return ((socket.address, socket.port) for socket in world.sockets(pod) or () if socket.protocol == protocol)
 
 
@@ -154,7 +154,7 @@ def _is_loopback(address: str) -> bool:
     return address.startswith("127.") or address == "::1"
 
 
-def missing_role(pod: core.Pod, container: str, world: World, previous: bool = False) -> Finding | None:
+def missing_role(pod: core.Pod, container: str, world: ClusterView, previous: bool = False) -> Finding | None:
     """The permission that the pod's service account lacks, if the log contains a Forbidden error of the API server."""
     name = pod.spec.serviceAccountName or "default"
     account = f"{pod.metadata.namespace}:{name}"

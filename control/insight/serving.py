@@ -11,12 +11,22 @@ from typing import Any
 from control.api import meta
 from control.api.events import LISTEN_FAILED, LISTENING, REFUSED
 from control.api.gateway.names import is_gateway_service
-from control.api.ingress import CLASS, NAME, NAMESPACE, certificate_faults, is_served
+from control.api.ingress import CLASS, NAME, NAMESPACE, certificate_errors, is_served
 from control.api.selectors import from_labels, from_message
 from control.controllers.serving import ports_of, serves, target_port
 from control.insight import remedies, running
-from control.insight.words import Finding, Step, ago, answer, because, count, listed, named, within
-from control.insight.world import World
+from control.insight.words import (
+    Finding,
+    Step,
+    ago,
+    because,
+    build_response,
+    count,
+    join_names,
+    namespace_flag,
+    object_arg,
+)
+from control.insight.world import ClusterView
 from protos.k8s import core_v1_pb2 as core
 from protos.k8s.networking_v1_pb2 import Ingress
 from protos.knarr import insight_pb2 as pb
@@ -36,7 +46,7 @@ SIMILARITY = 0.85
 """How similar, from 0 to 1, the labels of other pods must be to be suggested as a correction of a selector."""
 
 
-def selected(service: core.Service, world: World) -> list[core.Pod]:
+def selected_pods(service: core.Service, world: ClusterView) -> list[core.Pod]:
     """The pods that a service selects."""
     if not service.spec.selector:
         return []
@@ -44,7 +54,7 @@ def selected(service: core.Service, world: World) -> list[core.Pod]:
     return [pod for pod in world.list("pods", service.metadata.namespace) if selector.matches(pod.metadata.labels)]
 
 
-def obstacle(service: core.Service, pod: core.Pod) -> str:
+def exclusion_reason(service: core.Service, pod: core.Pod) -> str:
     """Why a service does not send requests to a pod that it selects; "" if it does."""
     if meta.is_deleting(pod):
         return "it is being deleted"
@@ -54,11 +64,11 @@ def obstacle(service: core.Service, pod: core.Pod) -> str:
         return "it is not ready"
     if len(ports_of(service, pod)) < len(service.spec.ports):
         names = [port.targetPort.strVal for port in service.spec.ports if port.targetPort.type == 1]
-        return f"it has no port named {listed(names)}"
+        return f"it has no port named {join_names(names)}"
     return ""
 
 
-def traffic(pod: core.Pod, world: World) -> Iterator[pb.Reason]:
+def traffic(pod: core.Pod, world: ClusterView) -> Iterator[pb.Reason]:
     """Which services send requests to a pod."""
     namespace = pod.metadata.namespace
     services = [s for s in world.list("services", namespace) if s.spec.selector and pod in _filter_selected(s, [pod])]
@@ -68,7 +78,7 @@ def traffic(pod: core.Pod, world: World) -> Iterator[pb.Reason]:
             yield because("No service sends it requests, because none selects its labels.", near)
         return
     for service in services:
-        reason = obstacle(service, pod)
+        reason = exclusion_reason(service, pod)
         yield because(
             f"Service {service.metadata.name} sends it {f'no requests: {reason}' if reason else 'requests'}.",
             about=service,
@@ -87,23 +97,23 @@ def _describe_near_match(service: core.Service, pod: core.Pod) -> str:
     if not selector or (len(differing) == len(selector) and not any(key in labels for key in selector)):
         return ""
     lacks = [f"{key}={selector[key]}" + (f" (it has {labels[key]})" if key in labels else "") for key in differing]
-    return f"Service {service.metadata.name} requires {listed(lacks)}."
+    return f"Service {service.metadata.name} requires {join_names(lacks)}."
 
 
-def why_service(service: core.Service, world: World) -> pb.WhyResponse:
+def why_service(service: core.Service, world: ClusterView) -> pb.WhyResponse:
     """Explain why a service has no endpoints, or which it has."""
     name = f"Service {service.metadata.name}"
     if service.spec.type == "ExternalName":
         text = f"{name} is a DNS alias for {service.spec.externalName}, so it needs no pods."
-        return answer(service, text, is_problem=False)
+        return build_response(service, text, is_problem=False)
     if not service.spec.selector:
         return _explain_no_selector(service, world)
-    pods = selected(service, world)
-    ready = [pod for pod in pods if not obstacle(service, pod)]
+    pods = selected_pods(service, world)
+    ready = [pod for pod in pods if not exclusion_reason(service, pod)]
     reasons = [
         because(f"Pod {pod.metadata.name} receives no requests: {reason}.", about=pod)
         for pod in pods
-        if (reason := obstacle(service, pod))
+        if (reason := exclusion_reason(service, pod))
     ]
     if not pods:
         return _explain_no_pods(service, world)
@@ -111,7 +121,7 @@ def why_service(service: core.Service, world: World) -> pb.WhyResponse:
     if problems := [problem for pod in examined if (problem := _check_target_ports(service, pod, world))]:
         return problems[0]
     if not ready:
-        return answer(service, f"{name} has no endpoints.", reasons[:10], cause=pods[0])
+        return build_response(service, f"{name} has no endpoints.", reasons[:10], cause=pods[0])
     policies = [_denying_policies(pod, world) for pod in ready[:EXAMINED_MAX]]
     if all(policies):
         return _explain_denied(service, policies[0][0])
@@ -119,13 +129,15 @@ def why_service(service: core.Service, world: World) -> pb.WhyResponse:
     if service.spec.type == "LoadBalancer" and not service.status.loadBalancer.ingress:
         text = f"{name} works inside the cluster, but has no external address yet."
         if other := service.spec.loadBalancerClass:
-            return answer(service, text, [because(f"The controller for the class {other} must assign one.")])
+            return build_response(service, text, [because(f"The controller for the class {other} must assign one.")])
         reason = "The load balancer address range is exhausted, or the controllers are not running."
-        return answer(service, text, [because(reason), *reasons[:10]], [("ctl status", "check the controllers")])
-    return answer(service, text, reasons[:10], is_problem=False)
+        return build_response(
+            service, text, [because(reason), *reasons[:10]], [("ctl status", "check the controllers")]
+        )
+    return build_response(service, text, reasons[:10], is_problem=False)
 
 
-def calls(service: core.Service, world: World) -> Iterator[pb.Reason]:
+def recent_connections(service: core.Service, world: ClusterView) -> Iterator[pb.Reason]:
     """The clients that have connected to a service recently, and those that the proxies have refused."""
     callers, events = world.callers(service), world.events(service)
     refusals = [e for e in events if e.reason == REFUSED and world.now - e.lastTimestamp.seconds < REFUSALS_S]
@@ -155,37 +167,40 @@ def calls(service: core.Service, world: World) -> Iterator[pb.Reason]:
         yield because("Connections were refused, because no pod accepted them.", clients[:CLIENTS_MAX])
 
 
-def _explain_no_pods(service: core.Service, world: World) -> pb.WhyResponse:
-    name, flag, selector = f"Service {service.metadata.name}", within(service), dict(service.spec.selector)
+def _explain_no_pods(service: core.Service, world: ClusterView) -> pb.WhyResponse:
+    name, flag, selector = f"Service {service.metadata.name}", namespace_flag(service), dict(service.spec.selector)
     if "pods" in world.hidden:
-        return answer(service, f"{name} selects pods, which you may not list.", is_problem=False)
+        return build_response(service, f"{name} selects pods, which you may not list.", is_problem=False)
     for plural in ("deployments", "statefulsets", "daemonsets", "replicationcontrollers"):
         for owner in world.list(plural, service.metadata.namespace):
             if from_labels(selector).matches(owner.spec.template.metadata.labels):
-                return answer(service, f"{name} has no endpoints.", cause=owner)
+                return build_response(service, f"{name} has no endpoints.", cause=owner)
     pods = list(world.list("pods", service.metadata.namespace))
     steps = [(f"ctl get pods{flag} --show-labels", "compare the labels of the pods with the selector")]
     existing = {
-        _text({key: pod.metadata.labels[key] for key in selector if key in pod.metadata.labels}) for pod in pods
+        _format_labels({key: pod.metadata.labels[key] for key in selector if key in pod.metadata.labels})
+        for pod in pods
     }
-    for similar in get_close_matches(_text(selector), sorted(existing - {""}), 1, SIMILARITY):
-        steps.insert(0, (f"ctl set selector {named(service)}{flag} {similar}", "select the pods with similar labels"))
-    text = f"{name} has no endpoints: no pod has the label{'s' * (len(selector) > 1)} {_text(selector)}."
+    for similar in get_close_matches(_format_labels(selector), sorted(existing - {""}), 1, SIMILARITY):
+        steps.insert(
+            0, (f"ctl set selector {object_arg(service)}{flag} {similar}", "select the pods with similar labels")
+        )
+    text = f"{name} has no endpoints: no pod has the label{'s' * (len(selector) > 1)} {_format_labels(selector)}."
     near = dict.fromkeys(hint for pod in pods if (hint := _describe_near_match(service, pod)))
-    return answer(service, text, list(near)[:5], steps)
+    return build_response(service, text, list(near)[:5], steps)
 
 
-def _text(labels: dict[str, str]) -> str:
+def _format_labels(labels: dict[str, str]) -> str:
     return ",".join(f"{key}={value}" for key, value in sorted(labels.items()))
 
 
-def _check_target_ports(service: core.Service, pod: core.Pod, world: World) -> pb.WhyResponse | None:
+def _check_target_ports(service: core.Service, pod: core.Pod, world: ClusterView) -> pb.WhyResponse | None:
     """The explanation if a ready pod does not listen on a target port of the service; None otherwise."""
     for index, port in enumerate(service.spec.ports):
         number, protocol = target_port(port, pod), port.protocol or "TCP"
         if number is None:
             cause = f"pod {pod.metadata.name} has no port named {port.targetPort.strVal}"
-        elif protocol != "SCTP" and (problem := running.deafness(pod, number, protocol, world)):
+        elif protocol != "SCTP" and (problem := running.port_problem(pod, number, protocol, world)):
             cause = f"it forwards them to port {number}, but in pod {pod.metadata.name} {problem}"
         else:
             continue
@@ -198,17 +213,17 @@ def _check_target_ports(service: core.Service, pod: core.Pod, world: World) -> p
         steps.append(remedies.manifest(pod, world, "check how the program is started: it must listen on 0.0.0.0"))
         steps.append(remedies.logs(pod, "", "show the container's logs"))
         text = f"Service {service.metadata.name} refuses connections to its port {port.port}: {cause}."
-        return answer(service, text, steps=steps)
+        return build_response(service, text, steps=steps)
     return None
 
 
 def set_field(obj: Any, path: str, value: Any, purpose: str) -> Step:
     """The step that sets the field at a JSON pointer."""
     patch = remedies.as_patch([{"op": "add", "path": path, "value": value}])
-    return f"ctl patch {named(obj)}{within(obj)} --type=json {patch}", purpose
+    return f"ctl patch {object_arg(obj)}{namespace_flag(obj)} --type=json {patch}", purpose
 
 
-def _denying_policies(pod: core.Pod, world: World) -> list[Any]:
+def _denying_policies(pod: core.Pod, world: ClusterView) -> list[Any]:
     """The network policies that isolate a pod, if none of them allows any ingress traffic."""
     policies = [
         policy
@@ -223,36 +238,40 @@ def _explain_denied(service: core.Service, policy: Any) -> pb.WhyResponse:
     text = f"No pod can reach service {name}: network policy {policy.metadata.name} denies all ingress to its pods."
     spec = {"podSelector": {"matchLabels": dict(service.spec.selector)}, "ingress": [{"from": [{"podSelector": {}}]}]}
     manifest = {"apiVersion": "networking.k8s.io/v1", "kind": "NetworkPolicy", "metadata": {"name": f"to-{name}"}}
-    command = f"echo {quote(json.dumps(manifest | {'spec': spec}))} | ctl create{within(service)} -f -"
-    return answer(service, text, steps=[(command, "allow traffic from this namespace, if that is intended")])
+    command = f"echo {quote(json.dumps(manifest | {'spec': spec}))} | ctl create{namespace_flag(service)} -f -"
+    return build_response(service, text, steps=[(command, "allow traffic from this namespace, if that is intended")])
 
 
-def _explain_no_selector(service: core.Service, world: World) -> pb.WhyResponse:
+def _explain_no_selector(service: core.Service, world: ClusterView) -> pb.WhyResponse:
     name = f"Service {service.metadata.name}"
     endpoints = world.get("endpoints", meta.key(service))
     for text, steps in listen_failures(service, world):
-        return answer(service, f"{name} has a port that is not open: {text}.", steps=steps)
+        return build_response(service, f"{name} has a port that is not open: {text}.", steps=steps)
     if is_gateway_service(service) and (owner := meta.controller_of(service)) is not None:
         text = f"{name} has the addresses of Gateway {owner.name}. It needs no pods: the proxy of each node serves it."
-        steps = [(f"ctl why {quote(f'gateway/{owner.name}')}{within(service)}", "check the Gateway and its routes")]
-        return answer(service, text, steps=steps, is_problem=False)
+        steps = [
+            (f"ctl why {quote(f'gateway/{owner.name}')}{namespace_flag(service)}", "check the Gateway and its routes")
+        ]
+        return build_response(service, text, steps=steps, is_problem=False)
     if server := BUILT_IN.get(meta.key(service)):
-        return answer(service, f"{name} needs no pods: {server} serves it.", is_problem=False)
+        return build_response(service, f"{name} needs no pods: {server} serves it.", is_problem=False)
     if "endpoints" in world.hidden:
-        return answer(service, f"{name} has no selector, and you may not list its Endpoints.", is_problem=False)
+        return build_response(service, f"{name} has no selector, and you may not list its Endpoints.", is_problem=False)
     addresses = [address.ip for subset in (endpoints.subsets if endpoints else ()) for address in subset.addresses]
     for endpoint_slice in world.list("endpointslices", service.metadata.namespace) if not addresses else ():
         if endpoint_slice.metadata.labels.get("kubernetes.io/service-name") == service.metadata.name:
             addresses += [address for endpoint in endpoint_slice.endpoints for address in endpoint.addresses]
     if addresses:
-        text = f"{name} sends requests to {listed(addresses)}, according to its manually created Endpoints."
-        return answer(service, text, is_problem=False)
+        text = f"{name} sends requests to {join_names(addresses)}, according to its manually created Endpoints."
+        return build_response(service, text, is_problem=False)
     notes = ["Without a selector, its Endpoints must be created manually."]
-    steps = [(f"ctl edit {'service/' + service.metadata.name}{within(service)}", "add a selector")]
-    return answer(service, f"{name} has no endpoints: it has no selector.", notes, steps)
+    steps = [(f"ctl edit {'service/' + service.metadata.name}{namespace_flag(service)}", "add a selector")]
+    return build_response(service, f"{name} has no endpoints: it has no selector.", notes, steps)
 
 
-def listen_failures(service: core.Service, world: World, ports: Collection[int] | None = None) -> Iterator[Finding]:
+def listen_failures(
+    service: core.Service, world: ClusterView, ports: Collection[int] | None = None
+) -> Iterator[Finding]:
     """The addresses of a Gateway's or the Ingresses' Service that a proxy cannot open. ``ports`` limits the check."""
     if not world.visible("events", service.metadata.namespace):
         return
@@ -299,13 +318,13 @@ def _routes(ingress: Ingress) -> Iterator[tuple[str, str, Any]]:
             yield f"{rule.host or '*'}{path.path or '/'}", pointer, path.backend.service
 
 
-def targets(ingress: Ingress, world: World) -> Iterator[tuple[str, str, core.Service | None]]:
+def targets(ingress: Ingress, world: ClusterView) -> Iterator[tuple[str, str, core.Service | None]]:
     """Host and path of each route, the name of its service, and the service if it exists."""
     for route, _, backend in _routes(ingress):
         yield route, backend.name, world.get("services", f"{ingress.metadata.namespace}/{backend.name}")
 
 
-def why_ingress(ingress: Ingress, world: World) -> pb.WhyResponse:
+def why_ingress(ingress: Ingress, world: ClusterView) -> pb.WhyResponse:
     """Explain where an ingress sends requests."""
     classes = {ingress_class.metadata.name: ingress_class for ingress_class in world.list("ingressclasses")}
     name, class_name = f"Ingress {ingress.metadata.name}", ingress.spec.ingressClassName
@@ -316,32 +335,32 @@ def why_ingress(ingress: Ingress, world: World) -> pb.WhyResponse:
         steps = [("ctl get ingressclasses", "list the classes")]
         if CLASS in classes:
             steps.insert(0, set_field(ingress, "/spec/ingressClassName", CLASS, "use the built-in class"))
-        return answer(ingress, text, steps=steps)
+        return build_response(ingress, text, steps=steps)
     reasons: list[pb.Reason] = []
     if class_name in classes and not is_served(ingress, classes):
         reasons.append(because(f"The controller {classes[class_name].spec.controller} is responsible for it."))
     shared = world.peek("services", f"{NAMESPACE}/{NAME}") if is_served(ingress, classes) else None
     for text, steps in listen_failures(shared, world) if shared is not None else ():
-        return answer(ingress, f"{name} has a port that is not open: {text}.", steps=steps)
+        return build_response(ingress, f"{name} has a port that is not open: {text}.", steps=steps)
     services = {item.metadata.name: item for item in world.list("services", ingress.metadata.namespace)}
     if "services" in world.hidden:
-        return answer(ingress, f"{name} routes to services, which you may not list.", reasons, is_problem=False)
+        return build_response(ingress, f"{name} routes to services, which you may not list.", reasons, is_problem=False)
     cause = None
     for route, pointer, backend in _routes(ingress):
         if problem := _check_backend(ingress, pointer, backend, services):
-            return answer(ingress, f"{name} sends {route} to {problem[0]}.", reasons, problem[1])
+            return build_response(ingress, f"{name} sends {route} to {problem[0]}.", reasons, problem[1])
         result = why_service(service := services[backend.name], world)
         reasons.append(because(f"{route}: {result.summary}", about=service))
         cause = cause or (service if result.is_problem else None)
-    for secret, error in certificate_faults(ingress, lambda key: world.get("secrets", key)):
+    for secret, error in certificate_errors(ingress, lambda key: world.get("secrets", key)):
         if "secrets" not in world.hidden:
             text = f"{name} has no certificate: its secret {secret} {error}."
             is_absent = world.lacks("secrets", f"{ingress.metadata.namespace}/{secret}")
-            return answer(
+            return build_response(
                 ingress, text, reasons, [store_certificate(ingress.metadata.namespace, secret, not is_absent)]
             )
     text = f"{name} does not reach all its pods." if cause else f"{name} sends requests to its services."
-    return answer(ingress, text, reasons, is_problem=cause is not None, cause=cause)
+    return build_response(ingress, text, reasons, is_problem=cause is not None, cause=cause)
 
 
 def _check_backend(ingress: Ingress, pointer: str, backend: Any, services: dict[str, core.Service]) -> Finding | None:
@@ -352,7 +371,7 @@ def _check_backend(ingress: Ingress, pointer: str, backend: Any, services: dict[
     ports, port = service.spec.ports, backend.port.name or backend.port.number
     if (number := intended_port(service, port)) is None:
         return None
-    available = listed(
+    available = join_names(
         [
             f"{service_port.port} ({service_port.name})" if service_port.name else str(service_port.port)
             for service_port in ports

@@ -31,7 +31,7 @@ def timeline(
         served: for each service the write after which it sends requests to the pod.
         others: spans of other components.
     """
-    spans = [span for version in (*causes, *versions) for span in _written(version)]
+    spans = [span for version in (*causes, *versions) for span in _write_spans(version)]
     known = sorted(calls, key=attrgetter("begin"))
     spans += known
     spans += _component_spans(versions, known)
@@ -45,7 +45,7 @@ def timeline(
     return spans
 
 
-def _written(version: pb.Version) -> Iterator[pb.Span]:
+def _write_spans(version: pb.Version) -> Iterator[pb.Span]:
     """The request and the commit of one write."""
     if not version.time:
         return

@@ -10,14 +10,14 @@ from control.api.gateway.references import Reference
 from control.api.printers.pods import status_of
 from control.insight import gatewayapi, gateways, routes
 from control.insight.gatewayapi import gateway_kind
-from control.insight.serving import obstacle, selected, targets
-from control.insight.words import native, reference
-from control.insight.workloads import pods_of, ready, wanted
-from control.insight.world import World
+from control.insight.serving import exclusion_reason, selected_pods, targets
+from control.insight.words import builtin_kind, reference
+from control.insight.workloads import count_ready, desired_pods, pods_of
+from control.insight.world import ClusterView
 from protos.knarr import insight_pb2 as pb
 
-COUNTED = ("Deployment", "ReplicaSet", "ReplicationController", "StatefulSet", "DaemonSet")
-DEPTH = 12
+REPLICATED_KINDS = ("Deployment", "ReplicaSet", "ReplicationController", "StatefulSet", "DaemonSet")
+DEPTH_MAX = 12
 """The maximum depth of the tree. Owner references may form a cycle."""
 REFERENCED = {
     "Service": "services",
@@ -30,9 +30,9 @@ Owned = dict[str, list[Any]]
 """The objects by the uid of each owner."""
 
 
-def tree(obj: Any, world: World, kinds: Iterable[str]) -> pb.Branch:
+def tree(obj: Any, world: ClusterView, kinds: Iterable[str]) -> pb.Branch:
     """The tree below an object, with its owners above. ``kinds`` are the plurals to search for owned objects."""
-    kind = native(obj)
+    kind = builtin_kind(obj)
     if kind == "Ingress":
         return _branch(obj, "", world, _routes(obj, world))
     if kind == "Service":
@@ -49,9 +49,9 @@ def tree(obj: Any, world: World, kinds: Iterable[str]) -> pb.Branch:
             by_uid[item.metadata.uid] = item
             for owner in item.metadata.ownerReferences:
                 owned[owner.uid].append(item)
-    branch = _branch(obj, "", world, _owned_branches(obj, owned, world, DEPTH))
+    branch = _branch(obj, "", world, _owned_branches(obj, owned, world, DEPTH_MAX))
     above = obj
-    for _ in range(DEPTH):  # start at the top-level owner, and include only the path to the object
+    for _ in range(DEPTH_MAX):  # start at the top-level owner, and include only the path to the object
         owner = next((by_uid[o.uid] for o in above.metadata.ownerReferences if o.uid in by_uid), None)
         if owner is None:
             break
@@ -60,13 +60,13 @@ def tree(obj: Any, world: World, kinds: Iterable[str]) -> pb.Branch:
     return branch
 
 
-def _owned_branches(obj: Any, owned: Owned, world: World, depth: int) -> Iterator[pb.Branch]:
+def _owned_branches(obj: Any, owned: Owned, world: ClusterView, depth: int) -> Iterator[pb.Branch]:
     if depth:
         for dependent in owned.get(obj.metadata.uid, ()):
             yield _branch(dependent, "owns", world, _owned_branches(dependent, owned, world, depth - 1))
 
 
-def _routes(ingress: Any, world: World) -> Iterator[pb.Branch]:
+def _routes(ingress: Any, world: ClusterView) -> Iterator[pb.Branch]:
     for route, name, service in targets(ingress, world):
         if service is None:
             ref = pb.ObjectRef(api_version="v1", kind="Service", namespace=ingress.metadata.namespace, name=name)
@@ -75,13 +75,13 @@ def _routes(ingress: Any, world: World) -> Iterator[pb.Branch]:
             yield _branch(service, f"routes {route} to", world, _endpoint_branches(service, world))
 
 
-def _served_gateway(service: Any, world: World) -> Iterator[pb.Branch]:
+def _served_gateway(service: Any, world: ClusterView) -> Iterator[pb.Branch]:
     for gateway in world.visible(names.GATEWAYS, service.metadata.namespace) or () if not service.spec.selector else ():
         if meta.is_controlled_by(service, gateway):
             yield _gateway(gateway, "has the addresses of", world)
 
 
-def _gateway(gateway: Any, relation: str, world: World) -> pb.Branch:
+def _gateway(gateway: Any, relation: str, world: ClusterView) -> pb.Branch:
     children = []
     if relation != "has":
         target = Reference(names.GROUP, "GatewayClass", "", gatewayapi.spec_of(gateway).get("gatewayClassName", ""))
@@ -108,21 +108,21 @@ def _gateway(gateway: Any, relation: str, world: World) -> pb.Branch:
     return _with_namespace(branch, "") if relation == "has" else branch
 
 
-def _parents(route: Any, world: World) -> Iterator[pb.Branch]:
+def _parents(route: Any, world: ClusterView) -> Iterator[pb.Branch]:
     for parent in gatewayapi.parents_of(route):
         relation = "is attached to" if parent.status.is_true("Accepted") else "refers to"
         relation += f" listener {parent.section} of" if parent.section else ""
         yield _reference_branch(route, parent.target, names.GATEWAYS, relation, world)
 
 
-def _backends(route: Any, world: World) -> Iterator[pb.Branch]:
+def _backends(route: Any, world: ClusterView) -> Iterator[pb.Branch]:
     for rule in gatewayapi.rules_of(route):
         for backend in rule.backends:
             relation = f"routes {gatewayapi.describe_requests(route, rule, backend)} to"
             yield _reference_branch(route, backend.target, "services", relation, world)
 
 
-def _reference_branch(source: Any, target: Reference, plural: str, relation: str, world: World) -> pb.Branch:
+def _reference_branch(source: Any, target: Reference, plural: str, relation: str, world: ClusterView) -> pb.Branch:
     """The branch of a reference. It is looked up in ``plural``, unless it names another kind."""
     version = f"{target.group}/v1".removeprefix("/")
     ref = pb.ObjectRef(api_version=version, kind=target.kind, namespace=target.namespace, name=target.name)
@@ -153,7 +153,7 @@ def _route_state(parents: list[gatewayapi.Parent]) -> tuple[str, bool]:
     return ("accepted", False) if parents else ("has no parentRefs", True)
 
 
-def _gateway_api_state(obj: Any, world: World) -> tuple[str, bool]:
+def _gateway_api_state(obj: Any, world: ClusterView) -> tuple[str, bool]:
     if gateway_kind(obj) in names.ROUTES:
         return _route_state(gatewayapi.parents_of(obj))
     if gateway_kind(obj) == "GatewayClass":
@@ -166,9 +166,9 @@ def _gateway_api_state(obj: Any, world: World) -> tuple[str, bool]:
     return (state, False) if issue is None else (issue.text, True)
 
 
-def _endpoint_branches(service: Any, world: World) -> Iterator[pb.Branch]:
-    for pod in selected(service, world):
-        reason = obstacle(service, pod)
+def _endpoint_branches(service: Any, world: ClusterView) -> Iterator[pb.Branch]:
+    for pod in selected_pods(service, world):
+        reason = exclusion_reason(service, pod)
         branch = _branch(pod, "sends no requests to" if reason else "sends requests to", world, ())
         if reason:
             branch.state = branch.state if reason == "it is not ready" else f"{branch.state}; {reason}"
@@ -176,16 +176,16 @@ def _endpoint_branches(service: Any, world: World) -> Iterator[pb.Branch]:
         yield branch
 
 
-def _branch(obj: Any, relation: str, world: World, children: Iterable[pb.Branch]) -> pb.Branch:
+def _branch(obj: Any, relation: str, world: ClusterView, children: Iterable[pb.Branch]) -> pb.Branch:
     state, is_problem = state_of(obj, world)
     return pb.Branch(
         object=reference(obj), relation=relation, state=state, is_problem=is_problem, children=list(children)
     )
 
 
-def state_of(obj: Any, world: World) -> tuple[str, bool]:
+def state_of(obj: Any, world: ClusterView) -> tuple[str, bool]:
     """A short description of the state of an object, and whether that state is a problem."""
-    kind = native(obj)
+    kind = builtin_kind(obj)
     if kind == "Pod":
         word = status_of(obj)
         is_good = meta.pod_is_ready(obj) or obj.status.phase == "Succeeded"
@@ -194,8 +194,8 @@ def state_of(obj: Any, world: World) -> tuple[str, bool]:
         return "is being deleted", True
     if gateway_kind(obj):
         return _gateway_api_state(obj, world)
-    if kind in COUNTED:
-        ready_count, desired = ready(pods_of(obj, world)), wanted(obj)
+    if kind in REPLICATED_KINDS:
+        ready_count, desired = count_ready(pods_of(obj, world)), desired_pods(obj)
         return f"{ready_count}/{desired} ready" if desired or ready_count else "no pods", ready_count < desired
     if kind == "Service":
         address = next(

@@ -8,13 +8,13 @@ from control.insight import gateways, others, routes, serving, workloads
 from control.insight.gatewayapi import gateway_kind
 from control.insight.placement import Placement
 from control.insight.pods import why_pod
-from control.insight.words import because, native
-from control.insight.world import World
+from control.insight.words import because, builtin_kind
+from control.insight.world import ClusterView
 from protos.knarr import insight_pb2 as pb
 
 WORKLOADS = ("Deployment", "ReplicaSet", "ReplicationController", "StatefulSet", "DaemonSet")
 
-EXPLAINED: dict[str, Callable[[Any, World], pb.WhyResponse]] = {
+EXPLAINERS: dict[str, Callable[[Any, ClusterView], pb.WhyResponse]] = {
     **dict.fromkeys(WORKLOADS, workloads.why_workload),
     "Job": workloads.why_job,
     "CronJob": workloads.why_cronjob,
@@ -24,14 +24,16 @@ EXPLAINED: dict[str, Callable[[Any, World], pb.WhyResponse]] = {
     "PersistentVolumeClaim": others.why_claim,
     "Node": others.why_node,
 }
-GATEWAY_API: dict[str, Callable[[Any, World], pb.WhyResponse]] = {
+GATEWAY_API: dict[str, Callable[[Any, ClusterView], pb.WhyResponse]] = {
     "GatewayClass": gateways.why_class,
     "Gateway": gateways.why_gateway,
     **dict.fromkeys(("HTTPRoute", "GRPCRoute"), routes.why_route),
 }
 
 
-def why(obj: Any, world: World, then: World | None = None, namespaced: Iterable[str] = ()) -> pb.WhyResponse:
+def why(
+    obj: Any, world: ClusterView, then: ClusterView | None = None, namespaced: Iterable[str] = ()
+) -> pb.WhyResponse:
     """Explain the state of an object.
 
     Args:
@@ -40,15 +42,17 @@ def why(obj: Any, world: World, then: World | None = None, namespaced: Iterable[
         then: for a scheduled pod, the cluster state at the time of scheduling, if it is still available.
         namespaced: the plurals of the namespaced kinds.
     """
-    response = followed(obj, world, then, namespaced)
-    if native(obj) == "Service":
-        response.reasons.extend(serving.calls(obj, world))
+    response = explain_with_causes(obj, world, then, namespaced)
+    if builtin_kind(obj) == "Service":
+        response.reasons.extend(serving.recent_connections(obj, world))
     elif gateway_kind(obj) == "Gateway":
         routes.add_routes(response, obj, world)
     return response
 
 
-def followed(obj: Any, world: World, then: World | None = None, namespaced: Iterable[str] = ()) -> pb.WhyResponse:
+def explain_with_causes(
+    obj: Any, world: ClusterView, then: ClusterView | None = None, namespaced: Iterable[str] = ()
+) -> pb.WhyResponse:
     """The explanation of an object, continued by those of its causes. The steps of the last cause come first."""
     chain = [_explain_object(obj, world, then, namespaced)]
     while chain[-1].HasField("cause") and all(link.object != chain[-1].cause for link in chain):
@@ -62,25 +66,27 @@ def followed(obj: Any, world: World, then: World | None = None, namespaced: Iter
         reasons=[*first.reasons, *(because(link.summary) for link in between), *last.reasons],
         next={step.command: step for link in reversed(chain) for step in link.next}.values(),
         nodes=first.nodes,
-        is_problem=last.is_problem or native(obj) != "Job",  # a job whose pod is merely starting is healthy
+        is_problem=last.is_problem or builtin_kind(obj) != "Job",  # a job whose pod is merely starting is healthy
         cause=last.object,
         last_line=last.last_line,
     )
 
 
-def _explain_object(obj: Any, world: World, then: World | None, namespaced: Iterable[str]) -> pb.WhyResponse:
-    kind = native(obj)
+def _explain_object(
+    obj: Any, world: ClusterView, then: ClusterView | None, namespaced: Iterable[str]
+) -> pb.WhyResponse:
+    kind = builtin_kind(obj)
     if kind == "Pod":
         return why_pod(obj, world, _placement(obj, world, then))
     if kind == "Namespace":
         return others.why_namespace(obj, world, namespaced)
-    explain = EXPLAINED.get(kind) or GATEWAY_API.get(gateway_kind(obj))
+    explain = EXPLAINERS.get(kind) or GATEWAY_API.get(gateway_kind(obj))
     if explain is not None and not meta.is_deleting(obj):
         return explain(obj, world)
-    return others.why_anything(obj, world)
+    return others.why_generic(obj, world)
 
 
-def _placement(pod: Any, world: World, then: World | None) -> Placement | None:
+def _placement(pod: Any, world: ClusterView, then: ClusterView | None) -> Placement | None:
     """The scheduler's decision; None if it does not matter, or the caller may not see the nodes."""
     state = then if pod.spec.nodeName else world
     if state is None or meta.is_deleting(pod) or meta.pod_is_finished(pod):

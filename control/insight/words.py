@@ -23,7 +23,7 @@ def kind_name(obj: Any) -> str:
     return (type_name(obj) or ("", ""))[1]
 
 
-def native(obj: Any) -> str:
+def builtin_kind(obj: Any) -> str:
     """The kind of a built-in object; "" for custom ones, whose kinds may have the same names."""
     kind = by_class(obj)
     return kind.native if kind is not None else ""
@@ -35,12 +35,12 @@ def reference(obj: Any) -> pb.ObjectRef:
     return pb.ObjectRef(api_version=version, kind=kind, namespace=obj.metadata.namespace, name=obj.metadata.name)
 
 
-def named(obj: Any) -> str:
+def object_arg(obj: Any) -> str:
     """An object as a command argument: ``pod/web-1``. Quoted, because some kinds allow shell characters in names."""
     return quote(f"{kind_name(obj).lower()}/{obj.metadata.name}")
 
 
-def within(obj: Any) -> str:
+def namespace_flag(obj: Any) -> str:
     """The flag that a command needs for the object's namespace."""
     namespace = obj.metadata.namespace
     return f" -n {namespace}" if namespace not in ("", "default") else ""
@@ -52,7 +52,7 @@ def because(text: str, reasons: Iterable[str | pb.Reason] = (), about: Any | Non
     return pb.Reason(text=text, because=nested, object=reference(about) if about is not None else None)
 
 
-def answer(
+def build_response(
     obj: Any,
     summary: str,
     reasons: Iterable[str | pb.Reason] = (),
@@ -71,7 +71,7 @@ def answer(
     )
 
 
-def listed(names: Sequence[str], most: int = 4) -> str:
+def join_names(names: Sequence[str], most: int = 4) -> str:
     """``a, b and 3 more``."""
     if len(names) <= most:
         return ", ".join(names[:-1]) + (" and " if len(names) > 1 else "") + names[-1] if names else "none"

@@ -11,15 +11,25 @@ from control.api.printers.pods import status_of
 from control.controllers.rollout import newest
 from control.insight import remedies
 from control.insight.pods import why_pod
-from control.insight.refusals import why_refused
-from control.insight.words import Step, ago, answer, because, count, kind_name, named, sentence, within
-from control.insight.world import World
+from control.insight.refusals import why_rejected
+from control.insight.words import (
+    Step,
+    ago,
+    because,
+    build_response,
+    count,
+    kind_name,
+    namespace_flag,
+    object_arg,
+    sentence,
+)
+from control.insight.world import ClusterView
 from protos.k8s import apps_v1_pb2 as apps
 from protos.k8s import autoscaling_v2_pb2 as autoscaling
 from protos.knarr import insight_pb2 as pb
 
 
-def pods_of(owner: Any, world: World) -> list[Any]:
+def pods_of(owner: Any, world: ClusterView) -> list[Any]:
     """The pods of a workload, including those of its ReplicaSets or Jobs."""
     between = {"Deployment": "replicasets", "CronJob": "jobs"}.get(kind_name(owner))
     if between is None:
@@ -27,7 +37,7 @@ def pods_of(owner: Any, world: World) -> list[Any]:
     return [pod for middle in world.of(owner, between) for pod in world.of(middle, "pods")]
 
 
-def wanted(owner: Any) -> int:
+def desired_pods(owner: Any) -> int:
     """The desired number of pods of a workload."""
     if kind_name(owner) == "DaemonSet":
         return int(owner.status.desiredNumberScheduled)
@@ -36,46 +46,48 @@ def wanted(owner: Any) -> int:
     return int(owner.spec.replicas if owner.spec.HasField("replicas") else 1)
 
 
-def ready(pods: Iterable[Any]) -> int:
+def count_ready(pods: Iterable[Any]) -> int:
     """How many pods are ready."""
     return sum(meta.pod_is_ready(pod) and not meta.is_deleting(pod) for pod in pods)
 
 
-def why_workload(owner: Any, world: World) -> pb.WhyResponse:
+def why_workload(owner: Any, world: ClusterView) -> pb.WhyResponse:
     """Explain a Deployment, ReplicaSet, ReplicationController, StatefulSet or DaemonSet."""
     kind, pods = kind_name(owner), pods_of(owner, world)
-    name, desired, ready_count = f"{kind} {owner.metadata.name}", wanted(owner), ready(pods)
+    name, desired, ready_count = f"{kind} {owner.metadata.name}", desired_pods(owner), count_ready(pods)
     if "pods" in world.hidden or (kind == "Deployment" and "replicasets" in world.hidden):
         ready_count = owner.status.numberReady if kind == "DaemonSet" else owner.status.readyReplicas
         text = f"{name} has {ready_count} of {count(desired, 'pod')} ready. You may not list them."
-        return answer(owner, text, is_problem=ready_count < desired)
+        return build_response(owner, text, is_problem=ready_count < desired)
     text = f"{name} has {ready_count} of {count(desired, 'pod')} ready."
     reasons, steps = list(_rollout(owner, world)) if kind == "Deployment" else [], list[Step]()
     unready = [pod for pod in pods if not meta.pod_is_ready(pod) and not meta.is_deleting(pod)]
     if ready_count >= desired:  # pods that were evicted or rejected stay after they are replaced
         unready = [pod for pod in unready if not meta.pod_is_finished(pod)]
     if kind == "Deployment" and owner.spec.paused:
-        steps.append((f"ctl rollout resume {named(owner)}{within(owner)}", "resume the rollout"))
-    elif kind == "Deployment" and unready and ready(_old_pods(owner, world)):
+        steps.append((f"ctl rollout resume {object_arg(owner)}{namespace_flag(owner)}", "resume the rollout"))
+    elif kind == "Deployment" and unready and count_ready(_old_pods(owner, world)):
         text = f"{name} is rolling out, with {ready_count} of {count(desired, 'pod')} ready."
-        steps.append((f"ctl rollout undo {named(owner)}{within(owner)}", "roll back to the working revision"))
+        steps.append(
+            (f"ctl rollout undo {object_arg(owner)}{namespace_flag(owner)}", "roll back to the working revision")
+        )
     reasons += _unready_reasons(unready)
-    if error := _refusal(owner, world):
-        cause, first = why_refused(owner, error, world)
-        return answer(owner, sentence(f"{text[:-1]}: {cause}"), [sentence(error), *reasons], [*first, *steps])
+    if error := _creation_error(owner, world):
+        cause, first = why_rejected(owner, error, world)
+        return build_response(owner, sentence(f"{text[:-1]}: {cause}"), [sentence(error), *reasons], [*first, *steps])
     if unready:
-        return answer(owner, text, reasons, steps, cause=_worst(unready))
+        return build_response(owner, text, reasons, steps, cause=_worst(unready))
     if desired == 0 and not pods:
-        return answer(owner, f"{name} has no pods, because it is scaled to 0.", reasons, is_problem=False)
+        return build_response(owner, f"{name} has no pods, because it is scaled to 0.", reasons, is_problem=False)
     if ready_count < desired:
         reasons.append(because(f"It has {count(len(pods), 'pod')}; the controller has not created the others yet."))
-        steps.append((f"ctl describe {named(owner)}{within(owner)}", "show its events"))
-        return answer(owner, text, reasons, [*steps, ("ctl status", "check that the controllers are running")])
+        steps.append((f"ctl describe {object_arg(owner)}{namespace_flag(owner)}", "show its events"))
+        return build_response(owner, text, reasons, [*steps, ("ctl status", "check that the controllers are running")])
     alive = [pod for pod in pods if meta.pod_is_ready(pod) and not meta.is_deleting(pod)]
     sample = max(alive, key=_restarts, default=None)  # its log and sockets are taken as representative of all pods
     if sample is not None and why_pod(sample, world, None).is_problem:
-        return answer(owner, text, reasons, steps, cause=sample)
-    return answer(owner, f"{name} is ready ({ready_count}/{desired} pods).", reasons, steps, is_problem=False)
+        return build_response(owner, text, reasons, steps, cause=sample)
+    return build_response(owner, f"{name} is ready ({ready_count}/{desired} pods).", reasons, steps, is_problem=False)
 
 
 def _restarts(pod: Any) -> int:
@@ -92,14 +104,14 @@ def _worst(pods: Iterable[Any]) -> Any:
     return max(pods, key=rank)
 
 
-def _refusal(owner: Any, world: World) -> str:
+def _creation_error(owner: Any, world: ClusterView) -> str:
     """The error with which the API server rejects the controller's pods; "" if there is none."""
     for controller in world.of(owner, "replicasets") if kind_name(owner) == "Deployment" else [owner]:
         event = world.last_event(controller, "FailedCreate", "SuccessfulCreate")
         message = event.message if event is not None and event.reason == "FailedCreate" else ""
         if failure := meta.find_condition(controller.status.conditions, "ReplicaFailure"):
             return (message or str(failure.message)).removeprefix("Error creating: ")
-        is_short = sum(not meta.pod_is_finished(pod) for pod in world.of(controller, "pods")) < wanted(controller)
+        is_short = sum(not meta.pod_is_finished(pod) for pod in world.of(controller, "pods")) < desired_pods(controller)
         if (
             message and is_short and kind_name(controller) in ("Job", "StatefulSet", "DaemonSet")
         ):  # they have no condition
@@ -107,12 +119,12 @@ def _refusal(owner: Any, world: World) -> str:
     return ""
 
 
-def _old_pods(deployment: apps.Deployment, world: World) -> list[Any]:
+def _old_pods(deployment: apps.Deployment, world: ClusterView) -> list[Any]:
     current = newest(deployment, world.of(deployment, "replicasets"))
     return [pod for pod in pods_of(deployment, world) if current and not meta.is_controlled_by(pod, current)]
 
 
-def _rollout(deployment: apps.Deployment, world: World) -> Iterator[pb.Reason]:
+def _rollout(deployment: apps.Deployment, world: ClusterView) -> Iterator[pb.Reason]:
     if deployment.spec.paused:
         yield because("Its rollout is paused: changes to the template take effect when it is resumed.")
     current = newest(deployment, world.of(deployment, "replicasets"))
@@ -138,53 +150,56 @@ def _unready_reasons(pods: Sequence[Any]) -> Iterator[pb.Reason]:
         yield because(text, about=same[0])
 
 
-def why_job(job: Any, world: World) -> pb.WhyResponse:
+def why_job(job: Any, world: ClusterView) -> pb.WhyResponse:
     """Explain a Job. Reading its logs is suggested only while it has pods."""
     name, pods = f"Job {job.metadata.name}", world.of(job, "pods")
-    logs = [(f"ctl logs {named(job)}{within(job)}", "show the logs of its pods")] if pods else []
+    logs = [(f"ctl logs {object_arg(job)}{namespace_flag(job)}", "show the logs of its pods")] if pods else []
     unready = [pod for pod in pods if not meta.pod_is_ready(pod) and pod.status.phase != "Succeeded"]
     if meta.condition_is(job.status.conditions, "Complete"):
-        return answer(job, f"{name} has completed.", steps=logs, is_problem=False)
-    if error := _refusal(job, world):
-        cause, steps = why_refused(job, error, world)
-        return answer(job, sentence(f"{name} cannot create pods: {cause}"), [sentence(error)], steps)
+        return build_response(job, f"{name} has completed.", steps=logs, is_problem=False)
+    if error := _creation_error(job, world):
+        cause, steps = why_rejected(job, error, world)
+        return build_response(job, sentence(f"{name} cannot create pods: {cause}"), [sentence(error)], steps)
     failure = meta.find_condition(job.status.conditions, "Failed")
     if failure is not None and failure.status == "True":
         notes, show = [sentence(failure.message or failure.reason)], remedies.manifest(job, world, "show its limits")
         if failure.reason == "DeadlineExceeded":
             text = f"{name} has failed: it ran longer than its deadline of {job.spec.activeDeadlineSeconds} s."
-            return answer(job, text, notes, [show])
+            return build_response(job, text, notes, [show])
         if not unready:
             detail = "You may not list its pods." if "pods" in world.hidden else "No failed pod is left to inspect."
-            return answer(job, f"{name} has failed. {detail}", notes, [show])
-        return answer(job, f"{name} has failed.", notes, cause=_worst(unready))
+            return build_response(job, f"{name} has failed. {detail}", notes, [show])
+        return build_response(job, f"{name} has failed.", notes, cause=_worst(unready))
     if job.spec.suspend:
-        step = f"ctl patch {named(job)}{within(job)} {remedies.as_patch({'spec': {'suspend': False}})}", "resume it"
-        return answer(job, f"{name} is suspended, so it creates no pods.", steps=[step])
+        step = (
+            f"ctl patch {object_arg(job)}{namespace_flag(job)} {remedies.as_patch({'spec': {'suspend': False}})}",
+            "resume it",
+        )
+        return build_response(job, f"{name} is suspended, so it creates no pods.", steps=[step])
     text = (
         f"{name} is running: {job.status.succeeded} succeeded, {job.status.failed} failed, {job.status.active} active."
     )
     if unready:
-        return answer(job, text, _unready_reasons(unready), cause=_worst(unready))
-    return answer(job, text, steps=logs, is_problem=False)
+        return build_response(job, text, _unready_reasons(unready), cause=_worst(unready))
+    return build_response(job, text, steps=logs, is_problem=False)
 
 
-def why_cronjob(cronjob: Any, world: World) -> pb.WhyResponse:
+def why_cronjob(cronjob: Any, world: ClusterView) -> pb.WhyResponse:
     """Explain a CronJob by its newest job."""
     name = f"CronJob {cronjob.metadata.name}"
     job = max(world.of(cronjob, "jobs"), key=lambda job: job.metadata.creationTimestamp.seconds, default=None)
     if cronjob.spec.suspend:
-        return answer(cronjob, f"{name} is suspended, so it creates no jobs.", is_problem=False)
+        return build_response(cronjob, f"{name} is suspended, so it creates no jobs.", is_problem=False)
     if job is not None and why_job(job, world).is_problem:
-        return answer(cronjob, f"The last job of {name} has not succeeded.", cause=job)
+        return build_response(cronjob, f"The last job of {name} has not succeeded.", cause=job)
     if job is None and (warning := world.last_event(cronjob, "FailedCreate")):
-        return answer(cronjob, f"{name} cannot create jobs: {sentence(warning.message)}")
-    return answer(cronjob, f"{name} creates jobs on the schedule '{cronjob.spec.schedule}'.", is_problem=False)
+        return build_response(cronjob, f"{name} cannot create jobs: {sentence(warning.message)}")
+    return build_response(cronjob, f"{name} creates jobs on the schedule '{cronjob.spec.schedule}'.", is_problem=False)
 
 
-def why_autoscaler(autoscaler: autoscaling.HorizontalPodAutoscaler, world: World) -> pb.WhyResponse:
+def why_autoscaler(autoscaler: autoscaling.HorizontalPodAutoscaler, world: ClusterView) -> pb.WhyResponse:
     """Explain why an autoscaler does or does not scale, from the result of its last decision."""
-    name, status, flag = f"Autoscaler {autoscaler.metadata.name}", autoscaler.status, within(autoscaler)
+    name, status, flag = f"Autoscaler {autoscaler.metadata.name}", autoscaler.status, namespace_flag(autoscaler)
     failed = [c for c in status.conditions if c.status == "False" and c.type in ("AbleToScale", "ScalingActive")]
     limited = meta.find_condition(status.conditions, "ScalingLimited")
     target = autoscaler.spec.scaleTargetRef
@@ -193,9 +208,9 @@ def why_autoscaler(autoscaler: autoscaling.HorizontalPodAutoscaler, world: World
         steps = [("ctl top pods" + flag, "check that metrics are available")]
         if "missing request" in failed[0].message:
             steps = [(f"ctl set resources {ref}{flag} --requests=cpu=100m", "add the missing resource request")]
-        return answer(autoscaler, f"{name} cannot scale {ref}: {sentence(failed[0].message)}", steps=steps)
+        return build_response(autoscaler, f"{name} cannot scale {ref}: {sentence(failed[0].message)}", steps=steps)
     if not status.conditions:
-        return answer(
+        return build_response(
             autoscaler, f"{name} has not been evaluated yet: it is checked every 15 seconds.", is_problem=False
         )
     reasons = [sentence(condition.message) for condition in status.conditions if condition.message]
@@ -205,4 +220,4 @@ def why_autoscaler(autoscaler: autoscaling.HorizontalPodAutoscaler, world: World
     is_limited = limited is not None and limited.status == "True"
     text = f"{name} requests {status.desiredReplicas} replicas, and {ref} has {status.currentReplicas}."
     steps = [(f"ctl edit hpa/{autoscaler.metadata.name}{flag}", "change its limits")] if is_limited else []
-    return answer(autoscaler, text, reasons, steps, is_problem=is_limited)
+    return build_response(autoscaler, text, reasons, steps, is_problem=is_limited)

@@ -17,7 +17,7 @@ Allows = Callable[[str, str, str, str, str], bool]
 """Whether a user is authorized, given user, verb, API group, resource and namespace. False if it is not known."""
 
 
-class Question(NamedTuple):
+class NodeQuery(NamedTuple):
     """A query to the nodes: ``log``, ``previous log`` or ``sockets`` of a container, or ``callers`` of a service."""
 
     topic: str
@@ -26,7 +26,7 @@ class Question(NamedTuple):
     container: str
 
 
-def log_request(question: Question) -> LogRequest:
+def log_request(question: NodeQuery) -> LogRequest:
     """The request that fetches the log for a query."""
     target = ContainerRef(namespace=question.namespace, pod=question.name, container=question.container)
     return LogRequest(target=target, previous=question.topic == "previous log", tail_lines=20, limit_bytes=64 << 10)
@@ -41,7 +41,7 @@ ABSENT = "absent"
 """The result of a sockets query if the node runs no such container."""
 
 
-class World:
+class ClusterView:
     """Looks up objects by the plural of their kind. ``now`` is the time, in seconds since 1970.
 
     Logs and sockets are available only from the nodes. An explanation that needs them gets nothing at first, and its
@@ -51,8 +51,8 @@ class World:
 
     def __init__(self, read: Read, now: float, kinds: Kinds = KNOWN, allows: Allows = lambda *_: False) -> None:
         self._read, self.now, self._kinds, self.allows = read, now, kinds, allows
-        self.questions: dict[Question, None] = {}
-        self.answers: dict[Question, Any] = {}
+        self.questions: dict[NodeQuery, None] = {}
+        self.answers: dict[NodeQuery, Any] = {}
         self._groups: dict[tuple[str, str], dict[str, Any]] = {}
         self._known: dict[tuple[str, str], dict[str, Any] | None] = {}
         self.hidden: set[str] = set()
@@ -125,7 +125,7 @@ class World:
         return self._query("sockets", pod, name) if (name := next(running, "")) else None
 
     def _query(self, topic: str, obj: Any, container: str) -> Any:
-        question = Question(topic, obj.metadata.namespace, obj.metadata.name, container)
+        question = NodeQuery(topic, obj.metadata.namespace, obj.metadata.name, container)
         if question not in self.answers:
             self.questions[question] = None
         return self.answers.get(question)

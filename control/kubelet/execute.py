@@ -41,14 +41,14 @@ from control.kubelet.decisions.config import (
 )
 from control.kubelet.decisions.env import ConfigError, Sources, environment
 from control.kubelet.decisions.plan import grace_of
-from control.kubelet.decisions.resize import allotted, allotted_pod
+from control.kubelet.decisions.resize import with_actual_pod_resources, with_actual_resources
 from control.kubelet.housekeeping.podlogs import link_log, link_name, remove_log
 from control.kubelet.probing.hooks import HookFailed, run_hook
 from control.kubelet.resizing import limit_pod, resize_container, resize_pod
-from control.kubelet.services import Subject
+from control.kubelet.services import PodState
 from control.kubelet.storage import exclusive, nfs
 from control.kubelet.storage.envfiles import read_env_files
-from control.kubelet.storage.volumes import refuse_block_volumes, wanted_objects
+from control.kubelet.storage.volumes import referenced_objects, refuse_block_volumes
 from control.kubelet.tokens import Tokens
 from protos.cri import runtime_pb2 as cri
 from protos.k8s import core_v1_pb2 as core
@@ -66,7 +66,7 @@ MIN_GRACE_S = 2
 class Executor:
     """Executes the actions of one pod."""
 
-    def __init__(self, subject: Subject) -> None:
+    def __init__(self, subject: PodState) -> None:
         self.subject, self.services = subject, subject.services
         self._prefetched: set[str] = set()
         self._hooked: set[str] = set()
@@ -119,7 +119,7 @@ class Executor:
             await self._call("StopPodSandbox", cri.StopPodSandboxRequest(pod_sandbox_id=sandbox_id))
         node = self.services.node_now()
         handler = await self._handler(pod.spec.runtimeClassName)
-        if userns.is_wanted(pod):
+        if userns.is_requested(pod):
             userns.require_support(await self._features(pod), handler)
             userns.allocate(self._pod_dir())
         config = sandbox_config(pod, action.attempt, node, userns.namespace_of(self._pod_dir()))
@@ -155,7 +155,7 @@ class Executor:
         """Set the pod-level limits before the first container starts. Its creation has created the pod's cgroup."""
         pod, runtime = self._pod(), self.subject.runtime
         if has_pod_level(pod) and not (runtime is not None and runtime.has_started_containers):
-            pod = allotted_pod(pod) if self.subject.is_resize_refused else pod
+            pod = with_actual_pod_resources(pod) if self.subject.is_resize_refused else pod
             await limit_pod(self.subject, pod, sandbox_id, qos.pod_limits_of(pod))
 
     def _link_log(self, action: StartContainer, container_id: str) -> None:
@@ -191,7 +191,7 @@ class Executor:
         if any(map(wants_recursion, spec.volumeMounts)):
             inputs = replace(inputs, can_protect_submounts=(await self._features(pod)).recursive_read_only_mounts)
         if self.subject.is_resize_refused:
-            pod, spec = allotted_pod(pod), allotted(pod, spec)
+            pod, spec = with_actual_pod_resources(pod), with_actual_resources(pod, spec)
         inputs = replace(inputs, cycle=action.cycle)
         config = container_config(pod, spec, action.attempt, action.backoff_s, node, inputs)
         runtime = self.subject.runtime
@@ -362,7 +362,7 @@ class Executor:
 
     async def _sources(self, pod: core.Pod, is_running: bool = False) -> Sources:
         """Fetch the objects that the pod refers to, and mount its shared volumes."""
-        maps, secrets = wanted_objects(pod)
+        maps, secrets = referenced_objects(pod)
         fetched_maps, fetched_secrets, claimed, tokens = await asyncio.gather(
             self._fetch(core.ConfigMap, maps, pod.metadata.namespace),
             self._fetch(core.Secret, secrets, pod.metadata.namespace),

@@ -12,12 +12,12 @@ from pathlib import Path
 from control.api.staticpods import is_mirror
 from control.client import Client, Informer
 from control.kubelet.cri.pleg import Listener
-from control.kubelet.decisions.admission import rejection, resize_refusal, unsupported
-from control.kubelet.decisions.resize import Refusal
+from control.kubelet.decisions.admission import check_supported, rejection, resize_refusal
+from control.kubelet.decisions.resize import PendingResize
 from control.kubelet.housekeeping.housekeeper import Housekeeper
-from control.kubelet.housekeeping.ranking import refusal
+from control.kubelet.housekeeping.ranking import pressure_rejection
 from control.kubelet.housekeeping.settings import DEFAULTS, Settings
-from control.kubelet.node.nodestatus import NodeReporter, offer
+from control.kubelet.node.nodestatus import NodeReporter, node_allocatable
 from control.kubelet.services import Services
 from control.kubelet.staticpods import StaticPods
 from control.kubelet.storage.provisioner import Provisioner
@@ -123,20 +123,20 @@ class Kubelet:
 
     def _admit(self, pod: core.Pod) -> None:
         """Start a new pod, or reject it if the node cannot run it alongside the others."""
-        others, allocatable = self._others(pod), offer(self.reporter.identity, self.reporter.machine)
+        others, allocatable = self._others(pod), node_allocatable(self.reporter.identity, self.reporter.machine)
         # A plugin without devices may be about to register again: its pods wait for it.
         allocatable |= {name: str(healthy) for name, (count, healthy) in self.reporter.devices().items() if count}
         worker = self._worker(pod.metadata.uid)
         worker.update(pod)
         if not worker.is_active:
             return
-        if message := refusal(pod, self.housekeeper.pressures):
+        if message := pressure_rejection(pod, self.housekeeper.pressures):
             worker.refuse(message)
-        elif rejected := unsupported(pod, self._settings.unsafe_sysctls) or rejection(pod, others, allocatable):
+        elif rejected := check_supported(pod, self._settings.unsafe_sysctls) or rejection(pod, others, allocatable):
             worker.refuse(rejected.message, rejected.reason)
 
-    def _admit_resize(self, pod: core.Pod) -> Refusal | None:
-        return resize_refusal(pod, self._others(pod), offer(self.reporter.identity, self.reporter.machine))
+    def _admit_resize(self, pod: core.Pod) -> PendingResize | None:
+        return resize_refusal(pod, self._others(pod), node_allocatable(self.reporter.identity, self.reporter.machine))
 
     def _others(self, pod: core.Pod) -> list[core.Pod]:
         """The other pods that the node has to run."""

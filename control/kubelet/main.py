@@ -21,10 +21,10 @@ from control.kubelet.allocation.deviceplugins import DevicePlugins
 from control.kubelet.allocation.devices import Devices
 from control.kubelet.api.rpc import SERVICE, NodeService
 from control.kubelet.cri.images import Images
-from control.kubelet.cri.neighbours import Neighbours
+from control.kubelet.cri.neighbours import PeerImages
 from control.kubelet.cri.podnetwork import PodNetwork, uses_systemd
 from control.kubelet.cri.pullrecords import PullRecords
-from control.kubelet.cri.runtime import Runtime, RuntimeFailed
+from control.kubelet.cri.runtime import Runtime, RuntimeCallError
 from control.kubelet.cri.workload_images import WorkloadImages
 from control.kubelet.csi.mounter import Mounter
 from control.kubelet.csi.plugins import Plugins
@@ -36,7 +36,7 @@ from control.kubelet.kubelet import Kubelet
 from control.kubelet.node.apiservers import follow
 from control.kubelet.node.machine import read_machine
 from control.kubelet.node.nodestatus import PODS_MAX, Identity, NodeReporter
-from control.kubelet.node.rotation import Own, run_rotation
+from control.kubelet.node.rotation import NodeCertificate, run_rotation
 from control.kubelet.probing.http import Http
 from control.kubelet.services import Services
 from control.kubelet.storage.provisioner import Provisioner
@@ -159,7 +159,7 @@ def _http_loader(args: argparse.Namespace, kubelet: Kubelet, secure: bool) -> Lo
     return load
 
 
-def _certificates_to_rotate(args: argparse.Namespace) -> list[Own]:
+def _certificates_to_rotate(args: argparse.Namespace) -> list[NodeCertificate]:
     """The certificates that this kubelet renews. Exits with an error message if they are not in files."""
     if not args.rotate_certificates:
         return []
@@ -171,8 +171,8 @@ def _certificates_to_rotate(args: argparse.Namespace) -> list[Own]:
         )
     hosts = (args.node_name, args.node_ip, "localhost", "127.0.0.1")
     return [
-        Own(tls.cert, tls.key, nodecertificates.CLIENT),
-        Own(args.tls_cert_file, args.tls_private_key_file, nodecertificates.SERVING, hosts, args.node_ip),
+        NodeCertificate(tls.cert, tls.key, nodecertificates.CLIENT),
+        NodeCertificate(args.tls_cert_file, args.tls_private_key_file, nodecertificates.SERVING, hosts, args.node_ip),
     ]
 
 
@@ -227,7 +227,7 @@ async def services(
             informer: Informer[core.Service] = Informer(client, core.Service)
             plugins = Plugins(client, args.node_name, root / "plugins_registry")
             stages = root / "plugins/kubernetes.io/csi"
-            peers = Neighbours(client, runtime, args.node_name, client_tls(args))
+            peers = PeerImages(client, runtime, args.node_name, client_tls(args))
             yield (
                 Services(
                     client=client,
@@ -263,7 +263,7 @@ async def _wait_for_runtime(runtime: Runtime) -> cri.VersionResponse:
     while True:
         try:
             return await runtime.version()
-        except RuntimeFailed as err:
+        except RuntimeCallError as err:
             if not waiting:
                 log.warning("waiting for the runtime", extra={"endpoint": runtime.endpoint, "cause": str(err)})
             waiting = True

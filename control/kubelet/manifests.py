@@ -13,7 +13,7 @@ from control.api.defaults import set_defaults
 from control.api.documents import yaml_documents
 from control.api.staticpods import HASH, SOURCE
 from control.api.validation import validate
-from control.kubelet.storage.volumes import wanted_objects
+from control.kubelet.storage.volumes import referenced_objects
 from knarr.text import decode_text
 from protos.k8s import core_v1_pb2 as core
 
@@ -68,7 +68,7 @@ def static_pod(text: str, path: str, node: str) -> core.Pod:
 
 def _references(pod: core.Pod) -> Iterator[str]:
     """The pod's references to API objects. A static pod must be able to start without the API server."""
-    maps, secrets = wanted_objects(pod)
+    maps, secrets = referenced_objects(pod)
     secrets |= {reference.name for reference in pod.spec.imagePullSecrets}
     names = {"configmap": maps, "secret": secrets, "persistentvolumeclaim": set(claims.used_by(pod))}
     for kind, referenced in names.items():

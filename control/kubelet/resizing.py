@@ -2,11 +2,11 @@
 
 import logging
 
-from control.kubelet.cri.runtime import RuntimeSilent
+from control.kubelet.cri.runtime import RuntimeCallUnimplemented
 from control.kubelet.decisions import hugepages, qos
 from control.kubelet.decisions.actions import ResizeContainer, ResizePod
 from control.kubelet.decisions.state import Limits
-from control.kubelet.services import Subject
+from control.kubelet.services import PodState
 from protos.cri import runtime_pb2 as cri
 from protos.k8s import core_v1_pb2 as core
 from protos.knarr.pods_pb2 import SetLimitsRequest
@@ -14,7 +14,7 @@ from protos.knarr.pods_pb2 import SetLimitsRequest
 log = logging.getLogger(__name__)
 
 
-async def resize_container(subject: Subject, action: ResizeContainer) -> None:
+async def resize_container(subject: PodState, action: ResizeContainer) -> None:
     """Change the limits of a running container. Raises RuntimeCallError, OSError."""
     runtime, limits = subject.services.runtime, action.limits
     if limits.memory_bytes:
@@ -25,7 +25,7 @@ async def resize_container(subject: Subject, action: ResizeContainer) -> None:
     log.info("resized container", extra={"pod": subject.key, "container": action.name})
 
 
-async def resize_pod(subject: Subject, pod: core.Pod, action: ResizePod) -> None:
+async def resize_pod(subject: PodState, pod: core.Pod, action: ResizePod) -> None:
     """Change the limits of a running pod. Raises RuntimeCallError, OSError."""
     if action.limits.memory_bytes:
         request = cri.ListContainerStatsRequest(filter=cri.ContainerStatsFilter(pod_sandbox_id=action.id))
@@ -35,13 +35,13 @@ async def resize_pod(subject: Subject, pod: core.Pod, action: ResizePod) -> None
     log.info("resized pod", extra={"pod": subject.key})
 
 
-async def limit_pod(subject: Subject, pod: core.Pod, sandbox_id: str, limits: Limits) -> None:
+async def limit_pod(subject: PodState, pod: core.Pod, sandbox_id: str, limits: Limits) -> None:
     """Limit the cgroup of a sandbox that has a container. Needs knarr's runtime. Raises RuntimeCallError."""
     request = SetLimitsRequest(pod_sandbox_id=sandbox_id, resources=qos.to_cri(limits))
     request.resources.hugepage_limits.extend(hugepages.limits(pod, None, ()))
     try:
         await subject.services.runtime.call("SetLimits", request)
-    except RuntimeSilent:
+    except RuntimeCallUnimplemented:
         if pod.spec.resources.limits and len(pod.spec.initContainers) + len(pod.spec.containers) > 1:
             message = "The runtime cannot limit the pod as a whole: spec.resources.limits applies to each container"
             subject.event("Warning", "PodLimitsNotShared", message)

@@ -13,9 +13,9 @@ from control.kubelet.cri.images import Images
 from control.kubelet.cri.runtime import Runtime
 from control.kubelet.csi.mounter import Mounter
 from control.kubelet.decisions.config import DNS, Node
-from control.kubelet.decisions.plan import ephemeral, specs
+from control.kubelet.decisions.plan import ephemeral_specs, specs
 from control.kubelet.decisions.state import Limits, PodRuntime
-from control.kubelet.housekeeping.settings import DEFAULTS, DeadPolicy
+from control.kubelet.housekeeping.settings import DEFAULTS, ContainerGCPolicy
 from control.kubelet.probing.http import Http
 from control.kubelet.storage.volumes import Volumes
 from protos.k8s import core_v1_pb2 as core
@@ -36,7 +36,7 @@ class Services:
     runtime_name: str = "knarr"
     allocatable: dict[str, str] = field(default_factory=dict)
     now: Callable[[], float] = time.time
-    dead: DeadPolicy = DEFAULTS.dead
+    dead: ContainerGCPolicy = DEFAULTS.dead
     mounter: Mounter | None = None
     """Mounts volumes of storage drivers."""
     devices: Devices | None = None
@@ -50,7 +50,7 @@ class Services:
         return replace(self.node, dns=self.read_dns()) if self.read_dns else self.node
 
 
-class Subject:
+class PodState:
     """The state of one pod: ``pod`` from the API (None if it has no such pod), ``runtime`` as last observed."""
 
     def __init__(self, services: Services, uid: str) -> None:
@@ -101,7 +101,7 @@ class Subject:
         """Record an event about the pod or one of its containers."""
         if self.last_pod is None:
             return
-        init, added = self.last_pod.spec.initContainers, ephemeral(self.last_pod)
+        init, added = self.last_pod.spec.initContainers, ephemeral_specs(self.last_pod)
         parts = {"initContainers": init, "ephemeralContainers": added}
         part = next((part for part in parts if any(spec.name == container for spec in parts[part])), "containers")
         path = f"spec.{part}{{{container}}}" if container else ""

@@ -19,7 +19,7 @@ from protos.k8s import core_v1_pb2 as core
 
 log = logging.getLogger(__name__)
 
-LOOK_S = 1.0
+POLL_S = 1.0
 """The interval between two scans of the directory, seconds."""
 RETRY_S = 2.0
 
@@ -169,7 +169,7 @@ class StaticPods:
         async with asyncio.TaskGroup() as tasks:
             while True:
                 self.look(tasks)
-                await asyncio.sleep(LOOK_S)
+                await asyncio.sleep(POLL_S)
 
     async def heard(self, mirror: core.Pod, is_gone: bool) -> None:
         """Handle a mirror that has changed or was deleted in the API. Delete one that has no static pod."""

@@ -15,7 +15,7 @@ SKEW_S = 300.0
 """How far the API server's clock may differ from ours. The clocks of two hosts do not jump at the same moment."""
 
 
-def wanted_tokens(pod: core.Pod) -> Iterator[TokenKey]:
+def required_tokens(pod: core.Pod) -> Iterator[TokenKey]:
     """The tokens that the volumes of ``pod`` need."""
     for volume in pod.spec.volumes:
         for source in volume.volumeSource.projected.sources:
@@ -35,7 +35,7 @@ class Tokens:
     async def of(self, pod: core.Pod) -> dict[TokenKey, str]:
         """The tokens that ``pod`` needs. Raises ConfigError if the API issues none."""
         async with self._lock:
-            for key in wanted_tokens(pod):
+            for key in required_tokens(pod):
                 _, requested_at, renew_at = self._held.get(key, ("", 0.0, 0.0))
                 if not requested_at <= self._services.now() < renew_at:  # the clock may have been set back, too
                     self._held[key] = await self._request(pod, *key)

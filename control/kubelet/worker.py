@@ -14,10 +14,10 @@ from pathlib import Path
 from control.api import claims, meta
 from control.client import errors
 from control.kubelet.cri import cgroups
-from control.kubelet.cri.images import ImageProblem
-from control.kubelet.cri.runtime import RuntimeFailed
+from control.kubelet.cri.images import ImagePullError
+from control.kubelet.cri.runtime import RuntimeCallError
 from control.kubelet.cri.spans import pod_uid
-from control.kubelet.csi.mounter import DriverFailed
+from control.kubelet.csi.mounter import DriverError
 from control.kubelet.decisions import qos
 from control.kubelet.decisions.actions import (
     Action,
@@ -31,17 +31,26 @@ from control.kubelet.decisions.actions import (
     StopContainer,
 )
 from control.kubelet.decisions.env import ConfigError
-from control.kubelet.decisions.plan import EVICTED, Eviction, Failure, View, keeps_nothing, over, plan_pod, specs
+from control.kubelet.decisions.plan import (
+    EVICTED,
+    Eviction,
+    Failure,
+    View,
+    is_terminal,
+    plan_pod,
+    should_discard,
+    specs,
+)
 from control.kubelet.decisions.podstatus import IMAGE_BACKOFF_SHOWS_AFTER_S, pod_status
-from control.kubelet.decisions.resize import Refusal, grows
+from control.kubelet.decisions.resize import PendingResize, requests_more
 from control.kubelet.decisions.state import Container, Limits, PodRuntime
 from control.kubelet.execute import Executor
 from control.kubelet.housekeeping.podlogs import remove_logs
 from control.kubelet.logs.logs import last_output
 from control.kubelet.probing.probes import Prober
-from control.kubelet.services import Services, Subject
-from control.kubelet.storage.volumes import wanted_objects
-from control.kubelet.tokens import wanted_tokens
+from control.kubelet.services import PodState, Services
+from control.kubelet.storage.volumes import referenced_objects
+from control.kubelet.tokens import required_tokens
 from protos.k8s import core_v1_pb2 as core
 
 log = logging.getLogger(__name__)
@@ -63,7 +72,7 @@ class PodWorker:
 
     def __init__(self, services: Services, uid: str) -> None:
         self.services, self.uid = services, uid
-        self.subject = Subject(services, uid)
+        self.subject = PodState(services, uid)
         self._executor = Executor(self.subject)
         self._forced = False
         self._wake = asyncio.Event()
@@ -83,7 +92,7 @@ class PodWorker:
         self._resize_error = ""
         self._resized: dict[str, Limits] = {}
         self._replaced: set[str] = set()
-        self.judge_resize: Callable[[core.Pod], Refusal | None] = lambda pod: None
+        self.judge_resize: Callable[[core.Pod], PendingResize | None] = lambda pod: None
         """Returns why the node cannot allocate more resources to a pod. ``Kubelet`` sets it."""
         self.emptied = asyncio.Event()
         """Set once the pod uses no disk space on the node any more."""
@@ -144,13 +153,13 @@ class PodWorker:
     @property
     def is_over(self) -> bool:
         """True if the pod's phase is final; its logs may still be there."""
-        return self.subject.pod is not None and over(self.subject.pod)
+        return self.subject.pod is not None and is_terminal(self.subject.pod)
 
     @property
     def is_active(self) -> bool:
         """True if the pod runs or will run, and is neither deleted nor evicted."""
         pod = self.subject.pod
-        return pod is not None and not meta.is_deleting(pod) and not over(pod) and self._eviction is None
+        return pod is not None and not meta.is_deleting(pod) and not is_terminal(pod) and self._eviction is None
 
     # -- the loop ------------------------------------------------------------------------------------------------
 
@@ -191,7 +200,7 @@ class PodWorker:
         now = self.services.now()
         try:
             runtime = await self._observe()
-        except RuntimeFailed as err:
+        except RuntimeCallError as err:
             log.debug("runtime is not responding", extra={"pod": self.subject.key, "cause": str(err)})
             return now + RETRY_S
         if runtime != self.subject.runtime:
@@ -203,14 +212,14 @@ class PodWorker:
             self._has_inherited_volumes = False
             self._refresh.set()
         self._sync_probes(pod, runtime, tasks)
-        refusal = self.judge_resize(pod) if pod is not None and grows(pod) else None
+        refusal = self.judge_resize(pod) if pod is not None and requests_more(pod) else None
         self.subject.is_resize_refused = refusal is not None
         view = replace(self._view(), refusal=refusal)
-        is_done = pod is not None and runtime.empty and keeps_nothing(pod, view) and over(pod)
+        is_done = pod is not None and runtime.empty and should_discard(pod, view) and is_terminal(pod)
         if is_done and not self.emptied.is_set() and await self._release():
             await asyncio.to_thread(self._clean)
             self.emptied.set()
-        if pod is not None and over(pod) and not any(container.running for container in runtime.containers):
+        if pod is not None and is_terminal(pod) and not any(container.running for container in runtime.containers):
             await self._unmount()
         plan = plan_pod(pod, runtime, view, now)
         if not any(isinstance(action, ResizeContainer | ResizePod) for action in plan.actions):
@@ -302,7 +311,7 @@ class PodWorker:
             pod = self.subject.pod
             if pod is None or meta.is_deleting(pod) or self.subject.runtime is None:
                 continue
-            if not any((*wanted_objects(pod), *wanted_tokens(pod), *claims.used_by(pod))):
+            if not any((*referenced_objects(pod), *required_tokens(pod), *claims.used_by(pod))):
                 continue
             if any(container.running for container in self.subject.runtime.containers):
                 try:
@@ -325,12 +334,12 @@ class PodWorker:
                 self._delays.pop(name, None)
             if isinstance(action, ResizeContainer):
                 self._resize_error, self._resized[action.id] = "", action.limits
-        except ImageProblem as err:
+        except ImagePullError as err:
             self._fail(name, err.reason, err.message, err.retry_at)
         except (ConfigError, ValueError, OverflowError) as err:  # ValueError: validation missed a bad field
             self.subject.event("Warning", "Failed", f"Error: {err}", name)
             self._fail(name, "CreateContainerConfigError", str(err))
-        except (RuntimeFailed, OSError) as err:
+        except (RuntimeCallError, OSError) as err:
             self._failed(action, name, err)
         except errors.ApiError as err:
             fields = {"pod": self.subject.key, "action": action.key[0], "cause": err.message}
@@ -339,7 +348,7 @@ class PodWorker:
             self._busy.discard(action.key)
             self.poke()
 
-    def _failed(self, action: Action, name: str, err: RuntimeFailed | OSError) -> None:
+    def _failed(self, action: Action, name: str, err: RuntimeCallError | OSError) -> None:
         fields = {"pod": self.subject.key, "action": " ".join(action.key), "cause": str(err)}
         log.warning("action failed", extra=fields)
         if isinstance(action, ResizeContainer | ResizePod):
@@ -349,7 +358,7 @@ class PodWorker:
             self._fail("", "FailedCreatePodSandBox", str(err))
         elif isinstance(action, StartContainer):
             self.subject.event("Warning", "Failed", f"Error: {err}", name)
-            started = isinstance(err, RuntimeFailed) and err.call == "StartContainer"
+            started = isinstance(err, RuntimeCallError) and err.call == "StartContainer"
             self._fail(name, "RunContainerError" if started else "CreateContainerError", str(err))
 
     def _fail(self, name: str, reason: str, message: str, retry_at: float | None = None) -> None:
@@ -427,7 +436,7 @@ class PodWorker:
             try:
                 if part is not None:
                     await part.release(self.uid)
-            except (DriverFailed, OSError) as err:
+            except (DriverError, OSError) as err:
                 fields = {"pod": self.subject.key, "cause": str(err)}
                 log.warning("cannot release the pod's volumes or devices", extra=fields)
                 is_free = False

@@ -7,7 +7,7 @@ from typing import Any
 
 from control.api import claims, meta
 from control.client import Client, Informer, errors
-from control.client.lazy import Lazy
+from control.client.lazy import LazyInformers
 from control.scheduler.storage import NO_STORAGE, Storage, storage_of
 from control.scheduler.volumelimits import Volume, has_room, volumes_of
 from protos.k8s import core_v1_pb2 as core
@@ -37,7 +37,7 @@ class VolumeBinder:
         self.capacities: Informer[CSIStorageCapacity] = Informer(client, CSIStorageCapacity)
         self.informers = (self.claims, self.volumes, self.classes)
         self.nodes: Informer[CSINode] = Informer(client, CSINode)
-        self._csi_informers = Lazy(self.drivers, self.capacities, self.nodes)
+        self._csi_informers = LazyInformers(self.drivers, self.capacities, self.nodes)
         self._changed = asyncio.Event()
         self._on_change = changed
         self._assumed: dict[str, str] = {}  # claim to node, until the claim's annotation names it
@@ -68,7 +68,9 @@ class VolumeBinder:
             self.capacities.list,
         )  # fmt: skip
         found = (self._claim(pod, name) for name in names)
-        if exclusive := frozenset(meta.key(c) for c in found if c is not None and claims.ONE_POD in c.spec.accessModes):
+        if exclusive := frozenset(
+            meta.key(c) for c in found if c is not None and claims.READ_WRITE_ONCE_POD in c.spec.accessModes
+        ):
             in_use = frozenset(node for key in exclusive for node in self._nodes_using(key))
             constraints = replace(constraints, exclusive=exclusive, exclusive_nodes=in_use)
         if not (pod_volumes := self._volumes_of(pod)):

@@ -15,7 +15,7 @@ from control.scheduler.storage import NO_STORAGE, Storage
 from protos.k8s import core_v1_pb2 as core
 
 if TYPE_CHECKING:
-    from control.scheduler.devices.claimed import Claimed
+    from control.scheduler.devices.claimed import PodClaims
 
 K = TypeVar("K")
 SHAPES_MAX = 64
@@ -44,7 +44,7 @@ class PodRecord:
     """The pod's nodeSelector."""
     volume_claims: tuple[str, ...] = ()
     """The keys of the pod's persistent volume claims."""
-    claimed: "Claimed | None" = None
+    claimed: "PodClaims | None" = None
     """The pod's resource claims, if it has any."""
 
 
@@ -142,7 +142,7 @@ class NodeInfo:
         self.repelling.discard(key)
         self._count(self.pods.pop(key), -1)
 
-    def but(self, without: Container[str] = (), more: Iterable[PodRecord] = ()) -> "NodeInfo":
+    def copy_with(self, without: Container[str] = (), more: Iterable[PodRecord] = ()) -> "NodeInfo":
         """A copy of the node without the pods whose keys are in ``without``, and with the pods ``more``."""
         other = NodeInfo(self.name)
         if self.node is not None:
@@ -220,7 +220,7 @@ class Cache:
         if here == record.node and self._infos[here].pods[record.key] == record:
             return
         self._forget(record.key)
-        if record.node and not is_over(pod):
+        if record.node and not is_finished(pod):
             self._place(record)
 
     def remove_pod(self, key: str) -> None:
@@ -268,6 +268,6 @@ class Cache:
             self._infos.pop(info.name, None)
 
 
-def is_over(pod: core.Pod) -> bool:
+def is_finished(pod: core.Pod) -> bool:
     """Whether the pod has succeeded or failed, and so uses no resources any more."""
     return pod.status.phase in ("Succeeded", "Failed")

@@ -12,7 +12,7 @@ from operator import mul
 
 from control.scheduler.affinity import required_fits
 from control.scheduler.cache import NodeInfo, PodRecord
-from control.scheduler.filters import LASTING, Filter, passing_filters, shape_of
+from control.scheduler.filters import CACHEABLE_FILTERS, Filter, shape_of, uncached_filters
 from control.scheduler.neighbours import (
     NO_NEIGHBOURS,
     Host,
@@ -26,7 +26,7 @@ from control.scheduler.scores import SCORES
 from control.scheduler.taints import untolerated
 from protos.k8s import core_v1_pb2 as core
 
-ENOUGH = 100
+FEASIBLE_NODES_MAX = 100
 """The number of feasible nodes after which the search stops. The best of them is chosen."""
 WEIGHTS = tuple(weight for _, weight in SCORES.values())
 
@@ -83,7 +83,7 @@ class Decision:
 
 
 def decide(
-    pod: core.Pod, record: PodRecord, nodes: Sequence[NodeInfo], first: int = 0, enough: int = ENOUGH
+    pod: core.Pod, record: PodRecord, nodes: Sequence[NodeInfo], first: int = 0, enough: int = FEASIBLE_NODES_MAX
 ) -> Decision:
     """Choose a node for ``pod``. Among equal totals, the node with the fewest pods wins, then the first by name.
 
@@ -92,14 +92,14 @@ def decide(
     """
     verdicts: list[Verdict] = []
     candidates: list[NodeInfo] = []
-    shape, checks, asked = shape_of(pod), passing_filters(record), 0
+    shape, checks, asked = shape_of(pod), uncached_filters(record), 0
     for number in range(len(nodes)):
         if len(candidates) >= enough:
             break
         info, asked = nodes[(first + number) % len(nodes)], number + 1
         if shape not in info.refusals:
-            info.remember(shape, _refusal(LASTING, pod, record, info))
-        rejection = info.refusals[shape] or _refusal(checks, pod, record, info)
+            info.remember(shape, _run_filters(CACHEABLE_FILTERS, pod, record, info))
+        rejection = info.refusals[shape] or _run_filters(checks, pod, record, info)
         if rejection is None:
             candidates.append(info)
         else:
@@ -112,7 +112,7 @@ def decide(
     return Decision(node, tuple(verdicts), tuple(info.name for info in candidates), points, asked)
 
 
-def surroundings(
+def inter_pod_constraints(
     pod: core.Pod, nodes: Sequence[NodeInfo], pod_of: Callable[[str], core.Pod | None], labels_of: LabelsOf
 ) -> Neighbours:
     """The constraints from the pods on ``nodes``. ``pod_of`` finds a pod by its key.
@@ -135,10 +135,10 @@ def _host(pod: core.Pod, info: NodeInfo) -> Host:
 
 def fits(pod: core.Pod, record: PodRecord, info: NodeInfo) -> bool:
     """True if no filter rejects the node."""
-    return _refusal((*LASTING, *passing_filters(record)), pod, record, info) is None
+    return _run_filters((*CACHEABLE_FILTERS, *uncached_filters(record)), pod, record, info) is None
 
 
-def _refusal(checks: Sequence[Filter], pod: core.Pod, record: PodRecord, info: NodeInfo) -> Verdict | None:
+def _run_filters(checks: Sequence[Filter], pod: core.Pod, record: PodRecord, info: NodeInfo) -> Verdict | None:
     for check in checks:
         reasons = check(pod, record, info)
         if reasons:

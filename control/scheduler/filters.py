@@ -111,9 +111,9 @@ def neighbours(pod: core.Pod, record: PodRecord, info: NodeInfo) -> list[str]:
     return [reason] if reason else []
 
 
-LASTING: tuple[Filter, ...] = (node_name, unschedulable, ready, taints, affinity)
+CACHEABLE_FILTERS: tuple[Filter, ...] = (node_name, unschedulable, ready, taints, affinity)
 """The filters that compare the node itself with the shape of a pod. Their result is valid until the node changes."""
-FILTERS: tuple[Filter, ...] = (*LASTING, ports, fit, volumes, devices, neighbours)
+FILTERS: tuple[Filter, ...] = (*CACHEABLE_FILTERS, ports, fit, volumes, devices, neighbours)
 """The filters in the order in which they run. The first one that rejects a node gives the reason."""
 
 
@@ -125,7 +125,7 @@ def shape_of(pod: core.Pod) -> Hashable:
     return spec.nodeName, frozenset(spec.nodeSelector.items()), tolerations, affinity, qos_class(pod)
 
 
-def passing_filters(record: PodRecord) -> list[Filter]:
+def uncached_filters(record: PodRecord) -> list[Filter]:
     """The uncached filters that can reject a node for this pod. Most pods request nothing that they check."""
     idle: dict[Filter, bool] = {
         ports: not record.ports,
@@ -133,4 +133,4 @@ def passing_filters(record: PodRecord) -> list[Filter]:
         devices: record.claimed is None,
         neighbours: record.neighbours == NO_NEIGHBOURS,
     }
-    return [check for check in FILTERS[len(LASTING) :] if not idle.get(check)]
+    return [check for check in FILTERS[len(CACHEABLE_FILTERS) :] if not idle.get(check)]

@@ -5,9 +5,9 @@ import argparse
 from control.client import Client, LeaderElector
 from control.client.election import identity_of
 from control.client.flags import add_client_flags, client_of
-from control.scheduler.measures import Measures
+from control.scheduler.measures import SchedulerMetrics
 from control.scheduler.scheduler import NAME, Scheduler
-from knarr.rpc.measured import measured_server
+from knarr.rpc.measured import metrics_server
 from knarr.rpc.serving import running
 
 LEASE = "kube-scheduler"
@@ -24,15 +24,15 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
 
 async def serve(args: argparse.Namespace) -> None:
     """Take part in the leader election, and schedule while leading. Runs until cancelled."""
-    measures = Measures()
+    measures = SchedulerMetrics()
     async with (
         client_of(args, "kube-scheduler") as client,
-        running(measured_server(measures.describe), listen=[], insecure=[args.listen]),
+        running(metrics_server(measures.describe), listen=[], insecure=[args.listen]),
     ):
         await elect(client, args, measures)
 
 
-async def elect(client: Client, args: argparse.Namespace, measures: Measures | None = None) -> None:
+async def elect(client: Client, args: argparse.Namespace, measures: SchedulerMetrics | None = None) -> None:
     """Schedule whenever this process is the leader."""
     elector = LeaderElector(client, LEASE, identity_of(args.listen))
     await elector.run(lambda: Scheduler(client.checked(elector.check), args.scheduler_name, measures=measures).run())

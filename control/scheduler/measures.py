@@ -5,14 +5,14 @@ from collections import Counter
 from knarr.metrics import Histogram, Text
 
 
-class Measures:
+class SchedulerMetrics:
     """Attempts to schedule a pod, by their result, and how long the decisions took."""
 
     def __init__(self) -> None:
         self._attempts: Counter[str] = Counter({"scheduled": 0, "unschedulable": 0})
         self._durations = Histogram()
 
-    def decided(self, fits: bool, seconds: float) -> None:
+    def record_decision(self, fits: bool, seconds: float) -> None:
         """Count one decision."""
         self._attempts["scheduled" if fits else "unschedulable"] += 1
         self._durations.observe(seconds)

@@ -79,7 +79,7 @@ def depends_on_others(pod: core.Pod) -> bool:
 
 def neighbours_of(pod: core.Pod, placed: Sequence[Placed], nodes: Sequence[Host], labels_of: LabelsOf) -> Neighbours:
     """The constraints on ``pod`` from the ``placed`` pods. ``nodes``: all nodes of the cluster."""
-    rules = [*_together(pod, placed, nodes, labels_of), *_anti_affinity_rules(pod, placed, labels_of)]
+    rules = [*_affinity_rules(pod, placed, nodes, labels_of), *_anti_affinity_rules(pod, placed, labels_of)]
     points: Counter[tuple[str, str]] = Counter()
     affinity = pod.spec.affinity
     for sign, terms in (
@@ -92,7 +92,7 @@ def neighbours_of(pod: core.Pod, placed: Sequence[Placed], nodes: Sequence[Host]
                 if _selects(term, pod, other.pod, labels_of):
                     points[term.topologyKey, other.node.labels.get(term.topologyKey, "")] += sign * weighted.weight
     for constraint in pod.spec.topologySpreadConstraints:
-        key, counts = constraint.topologyKey, _spread(constraint, pod, placed, nodes)
+        key, counts = constraint.topologyKey, _count_by_domain(constraint, pod, placed, nodes)
         if constraint.whenUnsatisfiable == "ScheduleAnyway":
             points.subtract({(key, value): count for value, count in counts.items()})
         else:
@@ -100,7 +100,9 @@ def neighbours_of(pod: core.Pod, placed: Sequence[Placed], nodes: Sequence[Host]
     return Neighbours(tuple(rules), points)
 
 
-def _together(pod: core.Pod, placed: Sequence[Placed], nodes: Sequence[Host], labels_of: LabelsOf) -> Iterable[Rule]:
+def _affinity_rules(
+    pod: core.Pod, placed: Sequence[Placed], nodes: Sequence[Host], labels_of: LabelsOf
+) -> Iterable[Rule]:
     """The rules for required affinity. The first pod of a group, which matches its own terms, may go anywhere."""
     terms = pod.spec.affinity.podAffinity.requiredDuringSchedulingIgnoredDuringExecution
     hosts = [p.node for p in placed if terms and all(_selects(term, pod, p.pod, labels_of) for term in terms)]
@@ -152,7 +154,7 @@ def _matches(selector: LabelSelector, labels: Labels, extra: tuple[Requirement, 
         return False
 
 
-def _spread(
+def _count_by_domain(
     constraint: core.TopologySpreadConstraint, pod: core.Pod, placed: Iterable[Placed], nodes: Iterable[Host]
 ) -> dict[str, int]:
     """The number of matching pods in each domain. Only eligible nodes form domains, and only their pods count."""

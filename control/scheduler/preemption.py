@@ -46,7 +46,7 @@ def _plan(pod: core.Pod, record: PodRecord, info: NodeInfo, budgets_of: BudgetsO
         (other for other in info.pods.values() if other.priority < record.priority),
         key=lambda other: (-other.priority, other.key),
     )
-    node = info.but({other.key for other in lower})
+    node = info.copy_with({other.key for other in lower})
     if not lower or not fits(pod, record, node):
         return Plan(info.name, (), 0)
     guarded, victims = _violating_pods(lower, budgets_of), []

@@ -42,7 +42,7 @@ class Preemptor:
         ]
         if not others:
             return nodes
-        return [info.but(more=(other for other in others if other.node == info.name)) for info in nodes]
+        return [info.copy_with(more=(other for other in others if other.node == info.name)) for info in nodes]
 
     def plan(self, pod: core.Pod, record: PodRecord, nodes: Sequence[NodeInfo]) -> Plan | None:
         """Choose the pods to evict for a pod that fits nowhere, and reserve their node.
@@ -65,7 +65,7 @@ class Preemptor:
         pod = self.pods.get(key) if budgets else None
         return [budget for budget in budgets if pod is not None and covers(budget, pod.metadata.labels)]
 
-    async def displace(self, pod: core.Pod, plan: Plan) -> None:
+    async def preempt(self, pod: core.Pod, plan: Plan) -> None:
         """Delete the victims, each within its grace period."""
         log.info("preempting pods", extra={"pod": meta.key(pod), "node": plan.node, "victims": len(plan.victims)})
         for record in plan.victims:

@@ -24,7 +24,7 @@ class Provisioning:
 
     def refusal(self, labels: Mapping[str, str], node: str) -> str:
         """Why the node cannot have a volume for the claim, in Kubernetes' wording; "" if it can."""
-        if any(claims.reachable(volume, labels, node) for volume in self.existing):
+        if any(claims.is_reachable(volume, labels, node) for volume in self.existing):
             return ""
         if self.topologies and not any(
             all(labels.get(key) in values for key, values in term.items()) for term in self.topologies
@@ -69,5 +69,5 @@ def _max_volume_size(capacity: CSIStorageCapacity) -> int:
     """The size of the largest volume that can be provisioned, in bytes; -1 if the driver does not report it."""
     for field in ("maximumVolumeSize", "capacity"):
         if capacity.HasField(field):
-            return quantity.whole(getattr(capacity, field).string)
+            return quantity.ceil_value(getattr(capacity, field).string)
     return -1

@@ -17,10 +17,10 @@ from control.client.events import EventRecorder
 from control.client.shared import SharedInformer
 from control.client.turns import Steps
 from control.scheduler.binder import VolumeBinder
-from control.scheduler.cache import Cache, is_over, record_of
-from control.scheduler.decision import Decision, decide, surroundings
+from control.scheduler.cache import Cache, is_finished, record_of
+from control.scheduler.decision import Decision, decide, inter_pod_constraints
 from control.scheduler.filters import FILTERS
-from control.scheduler.measures import Measures
+from control.scheduler.measures import SchedulerMetrics
 from control.scheduler.neighbours import NO_NEIGHBOURS, depends_on_others
 from control.scheduler.preemptor import Preemptor
 from control.scheduler.queue import Queue
@@ -29,7 +29,7 @@ from protos.k8s import core_v1_pb2 as core
 
 if TYPE_CHECKING:
     from control.scheduler.devices.binder import DeviceBinder
-    from control.scheduler.devices.claimed import Claimed
+    from control.scheduler.devices.claimed import PodClaims
 
 log = logging.getLogger(__name__)
 
@@ -37,7 +37,7 @@ NAME = "default-scheduler"
 BINDINGS_MAX = 64
 """Bindings in flight at once; further decisions wait."""
 
-ROOM_FREED = ("fit", "ports", "volumes", "neighbours")
+POD_REMOVED_CAUSES = ("fit", "ports", "volumes", "neighbours")
 """The filters that may accept a node after a pod has left it."""
 
 NODE_CAUSES = tuple(check.__name__ for check in FILTERS)
@@ -51,9 +51,9 @@ class Scheduler:
         client: Client,
         name: str = NAME,
         now: Callable[[], float] = time.monotonic,
-        measures: Measures | None = None,
+        measures: SchedulerMetrics | None = None,
     ) -> None:
-        self.measures = measures or Measures()
+        self.measures = measures or SchedulerMetrics()
         self.client, self.name, self.now = client, name, now
         self.cache, self.queue = Cache(), Queue()
         self.recorder = EventRecorder(client, name)
@@ -119,7 +119,7 @@ class Scheduler:
         nodes = self.cache.nodes()
         neighbours = NO_NEIGHBOURS
         if self.cache.repelling or depends_on_others(pod):
-            neighbours = surroundings(pod, nodes, self.pods.get, self._labels_of)
+            neighbours = inter_pod_constraints(pod, nodes, self.pods.get, self._labels_of)
         if pod.spec.volumes:
             await self.binder.prepare(pod, tasks)
         claimed = await self.devices.claimed(pod, tasks) if pod.spec.resourceClaims else None
@@ -128,10 +128,10 @@ class Scheduler:
         seen = self.preemptor.seen_by(record, nodes)
         decision = decide(pod, record, seen, self._first)
         self._first = (self._first + decision.asked) % max(len(nodes), 1)
-        self.measures.decided(decision.node is not None, time.perf_counter() - began)
+        self.measures.record_decision(decision.node is not None, time.perf_counter() - began)
         if decision.node is None:
             if plan := self.preemptor.plan(pod, record, seen):
-                tasks.create_task(self.preemptor.displace(pod, plan), name=f"displace-{record.key}")
+                tasks.create_task(self.preemptor.preempt(pod, plan), name=f"displace-{record.key}")
             self._report_unschedulable(pod, decision, tasks)
             if claimed is not None and claimed.allocated:
                 tasks.create_task(self._deallocate(pod, claimed), name=f"devices-{record.key}")
@@ -180,13 +180,13 @@ class Scheduler:
         except errors.ApiError as err:
             log.debug("cannot write pod condition", extra={"pod": meta.key(pod), "cause": err.message})
 
-    async def _deallocate(self, pod: core.Pod, claimed: "Claimed") -> None:
+    async def _deallocate(self, pod: core.Pod, claimed: "PodClaims") -> None:
         try:
             await self.devices.give_back(pod, claimed)
         except errors.ApiError as err:  # this is retried with the pod's next attempt
             log.debug("cannot deallocate devices", extra={"pod": meta.key(pod), "cause": err.message})
 
-    async def _bind(self, pod: core.Pod, node: str, storage: Storage, claimed: "Claimed | None") -> None:
+    async def _bind(self, pod: core.Pod, node: str, storage: Storage, claimed: "PodClaims | None") -> None:
         key = meta.key(pod)
         try:
             if claimed is not None:
@@ -217,7 +217,7 @@ class Scheduler:
 
     def _needs_scheduling(self, pod: core.Pod) -> bool:
         is_responsible = (pod.spec.schedulerName or NAME) == self.name
-        waiting = not pod.spec.nodeName and not meta.is_deleting(pod) and not is_over(pod)
+        waiting = not pod.spec.nodeName and not meta.is_deleting(pod) and not is_finished(pod)
         return is_responsible and waiting and not pod.spec.schedulingGates and not devices.lacks_claims(pod)
 
     def _pod_changed(self, old: core.Pod | None, new: core.Pod | None) -> None:
@@ -229,15 +229,15 @@ class Scheduler:
             return
         self.queue.remove(key)
         if self.preemptor.forget(key):
-            self._wake(*ROOM_FREED)
-        if new is not None and new.spec.nodeName and not is_over(new):
+            self._wake(*POD_REMOVED_CAUSES)
+        if new is not None and new.spec.nodeName and not is_finished(new):
             self.cache.set_pod(new)
             if old is None or not old.spec.nodeName:
                 self._wake("neighbours")
         else:
             self.cache.remove_pod(key)
             if old is not None and old.spec.nodeName:
-                self._wake(*ROOM_FREED)
+                self._wake(*POD_REMOVED_CAUSES)
 
     def _node_changed(self, old: core.Node | None, new: core.Node | None) -> None:
         if new is None:

@@ -35,9 +35,9 @@ class Storage:
         """Why the pod cannot run on this node, in Kubernetes' wording; "" if it can."""
         if self.missing:
             return self.missing
-        if not all(claims.reachable(volume, labels, node) for volume in self.bound) or self.nodes - {node}:
+        if not all(claims.is_reachable(volume, labels, node) for volume in self.bound) or self.nodes - {node}:
             return "node(s) had volume node affinity conflict"
-        if not all(any(claims.reachable(volume, labels, node) for volume in choice) for choice in self.choices):
+        if not all(any(claims.is_reachable(volume, labels, node) for volume in choice) for choice in self.choices):
             return "node(s) didn't find available persistent volumes to bind"
         if reason := next(
             (reason for provisioning in self.provisioned if (reason := provisioning.refusal(labels, node))), ""
@@ -90,7 +90,7 @@ def storage_of(
         elif not claims.has_provisioner(storage_class):
             choices.append(tuple(volume for volume in volumes.values() if claims.fits(volume, claim)))
         elif storage_class is not None:
-            driver = driver_of(storage_class.provisioner) if claims.is_provisioned_elsewhere(storage_class) else None
+            driver = driver_of(storage_class.provisioner) if claims.has_external_provisioner(storage_class) else None
             if limits := provisioning_of(claim, storage_class, volumes.values(), driver, capacities):
                 provisioned.append(limits)
     return Storage("", tuple(bound), tuple(choices), frozenset(nodes), tuple(waiting), tuple(provisioned))

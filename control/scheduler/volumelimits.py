@@ -29,7 +29,7 @@ def volumes_of(
         storage_class = class_of(claim.spec.storageClassName)
         if volume is not None and volume.spec.persistentVolumeSource.HasField("csi"):
             volumes.add((volume.spec.persistentVolumeSource.csi.driver, volume.metadata.name))
-        elif volume is None and storage_class is not None and claims.is_provisioned_elsewhere(storage_class):
+        elif volume is None and storage_class is not None and claims.has_external_provisioner(storage_class):
             volumes.add((storage_class.provisioner, key))
     return volumes
 

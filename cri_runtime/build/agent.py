@@ -18,7 +18,7 @@ _CHUNK_BYTES = 64 << 10
 
 
 @asynccontextmanager
-async def forwarded(agent: Path, directory: Path, mode: int, owner: tuple[int, int]) -> AsyncIterator[Path]:
+async def forward_agent(agent: Path, directory: Path, mode: int, owner: tuple[int, int]) -> AsyncIterator[Path]:
     """Serve a socket in ``directory`` that relays to ``agent`` during the block. Raises OSError.
 
     Open connections are closed when the block exits.

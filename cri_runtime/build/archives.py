@@ -27,18 +27,18 @@ def unpack_archive(item: Item, scratch: Path, opened: ExitStack, stage: Stack, t
     ``target`` is the directory of the image to unpack to. The tree is removed when ``opened`` closes. Blocks. Raises
     UnsafeLayer, OSError.
     """
-    with open_item(item) as probe, LayerReader(decompressed(probe)) as reader:
+    with open_item(item) as probe, LayerReader(decompress(probe)) as reader:
         if not _is_archive(cast(BinaryIO, reader)):
             return None
     scratch.mkdir(mode=0o755)
     opened.callback(remove_tree, scratch)
-    with open_item(item) as file, LayerReader(decompressed(file)) as reader:
+    with open_item(item) as file, LayerReader(decompress(file)) as reader:
         lowers = [tree.path for tree in stage.trees]
         unpack(reader, scratch, lowers, whiteouts=False, below=target, implied_ns=IMPLIED_NS)
     return opened.enter_context(Tree(scratch))
 
 
-def decompressed(file: BinaryIO) -> BinaryIO:
+def decompress(file: BinaryIO) -> BinaryIO:
     """Decompress bzip2 and xz, which ADD supports and layers do not. Other files are returned unchanged."""
     magic = file.read(6)
     file.seek(0)

@@ -42,7 +42,7 @@ class Attributes(NamedTuple):
     mtime_ns: int
 
 
-class Asked(NamedTuple):
+class CopyFlags(NamedTuple):
     """The flags of an instruction, which apply to everything that it adds."""
 
     owner: tuple[int, int] | None
@@ -52,7 +52,7 @@ class Asked(NamedTuple):
     now_ns: int
 
 
-class Part(Enum):
+class EntryRole(Enum):
     """The role of an entry in the instruction that adds it."""
 
     NEW_PARENT = "a missing parent directory of the target"
@@ -86,19 +86,21 @@ class Rule:
     existing: Existing
 
 
-TABLE: Mapping[Part, Rule] = {
+TABLE: Mapping[EntryRole, Rule] = {
     #                  reset  chown  chmod  now    a directory that exists already
-    Part.NEW_PARENT: Rule(True, True, True, True, Existing.STAYS),
-    Part.TARGET: Rule(True, True, True, False, Existing.STAYS),
-    Part.COPIED: Rule(False, True, True, False, Existing.TAKES_ALL),
-    Part.LED: Rule(False, True, True, False, Existing.TAKES_MODE),
-    Part.ARCHIVED: Rule(False, True, False, False, Existing.TAKES_ALL),
-    Part.IMPLIED: Rule(True, False, False, True, Existing.STAYS),
+    EntryRole.NEW_PARENT: Rule(True, True, True, True, Existing.STAYS),
+    EntryRole.TARGET: Rule(True, True, True, False, Existing.STAYS),
+    EntryRole.COPIED: Rule(False, True, True, False, Existing.TAKES_ALL),
+    EntryRole.LED: Rule(False, True, True, False, Existing.TAKES_MODE),
+    EntryRole.ARCHIVED: Rule(False, True, False, False, Existing.TAKES_ALL),
+    EntryRole.IMPLIED: Rule(True, False, False, True, Existing.STAYS),
 }
 _SCRATCH_MODE = 0o755
 
 
-def attributes(part: Part, asked: Asked, source: Attributes, existing: Attributes | None, is_dir: bool) -> Attributes:
+def attributes(
+    part: EntryRole, asked: CopyFlags, source: Attributes, existing: Attributes | None, is_dir: bool
+) -> Attributes:
     """The attributes of an entry. ``existing``: those of a directory already at its path, returned if unchanged.
 
     A symbolic ``--chmod`` such as ``u+x`` changes the mode of a source, so it does not affect directories without one.

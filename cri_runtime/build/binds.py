@@ -8,7 +8,7 @@ import os
 from collections.abc import Sequence
 from pathlib import Path
 
-from cri_runtime.build.mounts import Bound
+from cri_runtime.build.mounts import MountSource
 from cri_runtime.shim.spec import Mount
 from knarr.linux.constants import MNT_DETACH, MS_NODEV, MS_NOSUID
 from knarr.linux.mount import mount, umount2
@@ -19,7 +19,7 @@ from knarr.linux.trees import remove_tree
 MOUNTS = "mounts"
 
 
-def make_binds(mounts: Sequence[Bound], home: Path, state: Path) -> list[Mount]:
+def make_binds(mounts: Sequence[MountSource], home: Path, state: Path) -> list[Mount]:
     """Create the sources of the mounts, and return the rows for ``mounts`` in the shim's document. Blocks.
 
     Files that the command writes are below ``home``. Secrets are below ``state``, whose file system is usually in
@@ -40,7 +40,7 @@ def make_binds(mounts: Sequence[Bound], home: Path, state: Path) -> list[Mount]:
     return rows
 
 
-def _source(bound: Bound, on_disk: Path, directory: Path) -> Path:
+def _source(bound: MountSource, on_disk: Path, directory: Path) -> Path:
     if bound.host is not None:
         return bound.host
     if bound.content is not None and not bound.mode & 0o111:
@@ -70,7 +70,7 @@ def _private_directory(directory: Path) -> Path:
     return directory
 
 
-def _file(bound: Bound, path: Path) -> Path:
+def _file(bound: MountSource, path: Path) -> Path:
     fd = os.open(path, os.O_CREAT | os.O_EXCL | os.O_WRONLY | os.O_CLOEXEC, 0o600)
     with open(fd, "wb") as file:  # noqa: PTH123 (a descriptor)
         file.write(bound.content or b"")

@@ -11,7 +11,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 from tarfile import BLOCKSIZE
 
-from cri_runtime.build.archives import decompressed, is_header
+from cri_runtime.build.archives import decompress, is_header
 from cri_runtime.build.diff import layer_of
 from cri_runtime.build.errors import DockerfileError
 from cri_runtime.build.instructions import read_triggers
@@ -62,7 +62,7 @@ async def commit(
     ``run_config``, unless empty, is JSON that replaces the ``config`` object of the base. Raises ImageError, OSError.
     """
     names, image = new.names, store.get(base, removed=True)
-    config = changed(_with_run_config(image.config, run_config) if run_config else image.config, new.changes)
+    config = apply_changes(_with_run_config(image.config, run_config) if run_config else image.config, new.changes)
     layers = [layer.descriptor for layer in image.layers]
     async with store.holding(digest for layer in image.layers for digest in (layer.descriptor.digest, layer.chain_id)):
         lower = await store.lower_dirs(image.id)
@@ -72,13 +72,16 @@ async def commit(
 
 async def import_archive(store: ImageStore, archive: Path, platform: Platform, new: NewImage) -> Image:
     """Add an image whose only layer is a tar archive, compressed or not. Raises ImageError, OSError."""
-    names, config = new.names, changed(ImageConfig(platform.os, platform.architecture, platform.variant), new.changes)
+    names, config = (
+        new.names,
+        apply_changes(ImageConfig(platform.os, platform.architecture, platform.variant), new.changes),
+    )
     async with store.holding():
         layer = await asyncio.to_thread(_copy_archive, store, archive)
         return await _add(store, config, [], layer, "", new, names)
 
 
-def changed(config: ImageConfig, changes: Sequence[str]) -> ImageConfig:
+def apply_changes(config: ImageConfig, changes: Sequence[str]) -> ImageConfig:
     """Pure: the config after ``changes``. One change may have several lines. Raises ImageInputError."""
     state = StageState(config, {}, {}, variables={"PATH": DEFAULT_PATH, **config.environment})
     for line in (line for change in changes for line in change.replace("\\\n", "").splitlines() if line.strip()):
@@ -101,7 +104,7 @@ def _with_run_config(config: ImageConfig, run_config: bytes) -> ImageConfig:
 
 def _copy_archive(store: ImageStore, archive: Path) -> WrittenLayer:
     try:
-        with archive.open("rb") as file, LayerReader(decompressed(file)) as reader, LayerWriter(store.blobs) as writer:
+        with archive.open("rb") as file, LayerReader(decompress(file)) as reader, LayerWriter(store.blobs) as writer:
             head = reader.peek(BLOCKSIZE)
             if not (is_header(head) or head == bytes(BLOCKSIZE)):  # an archive without files has only zeros
                 raise InvalidArchive(_NO_ARCHIVE)

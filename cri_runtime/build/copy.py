@@ -12,10 +12,10 @@ from dataclasses import dataclass, replace
 from functools import partial
 
 from cri_runtime.build.archives import IMPLIED_NS
-from cri_runtime.build.attributes import Asked, Attributes, Part, attributes
+from cri_runtime.build.attributes import Attributes, CopyFlags, EntryRole, attributes
 from cri_runtime.build.errors import StepFailed
 from cri_runtime.build.items import Item, Items, Stream
-from cri_runtime.build.matching import excluded, has_glob, matches_name
+from cri_runtime.build.matching import has_glob, is_excluded, matches_name
 from cri_runtime.build.parser import Heredoc
 from cri_runtime.build.state import CopyFiles
 from cri_runtime.build.walk import walk
@@ -45,7 +45,9 @@ class Source:
         return Attributes(uid, gid, mode, st.st_mtime_ns if self.mtime_ns is None else self.mtime_ns)
 
 
-def plan_copy(action: CopyFiles, source: Source, stage: Stack, flags: Asked, without: Collection[Rel] = ()) -> Items:
+def plan_copy(
+    action: CopyFiles, source: Source, stage: Stack, flags: CopyFlags, without: Collection[Rel] = ()
+) -> Items:
     """The items of one COPY. ``without``: paths of archives, which are unpacked instead of copied.
 
     Blocks. Raises StepFailed naming line and file, UnsafeLayer.
@@ -55,21 +57,21 @@ def plan_copy(action: CopyFiles, source: Source, stage: Stack, flags: Asked, wit
 
 def named_files(action: CopyFiles, source: Source, stage: Stack) -> dict[Rel, Item]:
     """The files (not directories) that are sources of an ADD, by path. Blocks. Raises as :func:`plan_copy`."""
-    return _Planner(action, source, stage, Asked(None, None, 0)).named_files()
+    return _Planner(action, source, stage, CopyFlags(None, None, 0)).named_files()
 
 
-def plan_archive(contents: Stack, stage: Stack, target: Rel, flags: Asked) -> Items:
+def plan_archive(contents: Stack, stage: Stack, target: Rel, flags: CopyFlags) -> Items:
     """The items of an archive. ``contents`` is the unpacked archive, with its files at their paths in the image."""
 
     def stream() -> Iterator[Item]:
         for place, entry, fd in walk(contents, ()):
             if not entry.is_dir or entry.st.st_mtime_ns != IMPLIED_NS:
-                attrs = attributes(Part.ARCHIVED, flags, _OWN.attributes(entry), None, entry.is_dir)
+                attrs = attributes(EntryRole.ARCHIVED, flags, _OWN.attributes(entry), None, entry.is_dir)
                 yield Item(place, *attrs, (contents, place, entry), None, fd)
                 continue
             existing = stage.lookup(place)
             if existing is None or not existing.is_dir:
-                part = Part.NEW_PARENT if len(place) <= len(target) else Part.IMPLIED
+                part = EntryRole.NEW_PARENT if len(place) <= len(target) else EntryRole.IMPLIED
                 yield Item(place, *attributes(part, flags, _NO_ATTRIBUTES, None, is_dir=True))
 
     return Items([stream], stage, lambda parents: Item(parents, *_parent_attributes(flags)))
@@ -79,9 +81,9 @@ _NO_ATTRIBUTES = Attributes(0, 0, 0, 0)
 _OWN = Source(Stack(()), "", keeps_owner=True)
 
 
-def _parent_attributes(flags: Asked) -> Attributes:
+def _parent_attributes(flags: CopyFlags) -> Attributes:
     """The attributes of a parent directory that must be created."""
-    return attributes(Part.NEW_PARENT, flags, _NO_ATTRIBUTES, None, is_dir=True)
+    return attributes(EntryRole.NEW_PARENT, flags, _NO_ATTRIBUTES, None, is_dir=True)
 
 
 @dataclass(frozen=True)
@@ -104,7 +106,7 @@ def _pivot(text: str) -> int:
 
 
 class _Planner:
-    def __init__(self, action: CopyFiles, source: Source, stage: Stack, flags: Asked) -> None:
+    def __init__(self, action: CopyFiles, source: Source, stage: Stack, flags: CopyFlags) -> None:
         self._action = action
         self._source = source
         self._stage = stage
@@ -127,7 +129,7 @@ class _Planner:
     def named_files(self) -> dict[Rel, Item]:
         """See the function :func:`named_files`."""
         files = [match for match in self._matched if not match.entry.is_dir]
-        return {match.place: self._item(Part.COPIED, self._base, match.place, match.entry) for match in files}
+        return {match.place: self._item(EntryRole.COPIED, self._base, match.place, match.entry) for match in files}
 
     def _stream(self, number: int, match: "_Match") -> Iterator[Item]:
         """The items of a match. ``number`` is their group: files of different matches are not hard-linked."""
@@ -138,8 +140,8 @@ class _Planner:
         if self._action.parents:
             return self._with_parents(match)
         if match.entry.is_dir:
-            return self._directory(match, self._base, Part.TARGET)
-        return self._place(Part.COPIED, self._file_target(match.name), match.place, match.entry)
+            return self._directory(match, self._base, EntryRole.TARGET)
+        return self._place(EntryRole.COPIED, self._file_target(match.name), match.place, match.entry)
 
     def _target(self) -> Iterator[Item]:
         if self._base and self._stage.lookup(self._base) is None:
@@ -151,7 +153,7 @@ class _Planner:
         if existing is not None and existing.is_dir:
             raise self._conflict(target, existing)
         own = Attributes(0, 0, 0o644, self._flags.now_ns)
-        attrs = attributes(Part.COPIED, self._flags, own, None, is_dir=False)
+        attrs = attributes(EntryRole.COPIED, self._flags, own, None, is_dir=False)
         yield Item(target, *attrs, None, document.content.encode())
 
     def _fail(self, message: str) -> StepFailed:
@@ -177,7 +179,7 @@ class _Planner:
         path = self._excludable(match)
         if not path and not match.entry.is_dir:
             path = (match.name,)
-        return excluded(path, self._action.exclude)
+        return is_excluded(path, self._action.exclude)
 
     def _excludable(self, match: "_Match") -> Rel:
         """The path of a match as --exclude sees it.
@@ -239,34 +241,34 @@ class _Planner:
             above = stack.resolve(match.named[: match.pivot + depth], follow_last=True)
             entry = stack.lookup(above)
             if entry is not None and entry.is_dir:
-                yield from self._place(Part.LED, (*self._base, *parents[:depth]), above, entry)
+                yield from self._place(EntryRole.LED, (*self._base, *parents[:depth]), above, entry)
         target = (*self._base, *parents)
         if match.entry.is_dir:
-            yield from self._directory(match, target, Part.COPIED if parents else Part.TARGET)
+            yield from self._directory(match, target, EntryRole.COPIED if parents else EntryRole.TARGET)
         else:
-            yield from self._place(Part.COPIED, target, match.place, match.entry)
+            yield from self._place(EntryRole.COPIED, target, match.place, match.entry)
 
-    def _directory(self, match: "_Match", base: Rel, part: Part) -> Iterator[Item]:
+    def _directory(self, match: "_Match", base: Rel, part: EntryRole) -> Iterator[Item]:
         """Copy the contents of a directory to ``base``."""
         place = match.place
         yield from self._place(part, base, place, match.entry)
         new: Rel | None = base if base and self._stage.lookup(base) is None else None
         above = self._excludable(match)
         for rel, entry, fd in walk(self._source.stack, place):
-            if self._action.exclude and excluded((*above, *rel), self._action.exclude):
+            if self._action.exclude and is_excluded((*above, *rel), self._action.exclude):
                 continue
             target = (*base, *rel)
             if new is not None and target[: len(new)] != new:
                 new = None
             if new is not None:  # the directory is new to the stage, so all below it is new: skip the lookups
                 if not stat.S_ISSOCK(entry.st.st_mode):
-                    yield self._item(Part.COPIED, target, (*place, *rel), entry, fd)
+                    yield self._item(EntryRole.COPIED, target, (*place, *rel), entry, fd)
                 continue
-            yield from self._place(Part.COPIED, target, (*place, *rel), entry, fd)
+            yield from self._place(EntryRole.COPIED, target, (*place, *rel), entry, fd)
             if entry.is_dir and self._stage.lookup(target) is None:
                 new = target
 
-    def _place(self, part: Part, target: Rel, place: Rel, entry: StackEntry, dir_fd: int = -1) -> Iterator[Item]:
+    def _place(self, part: EntryRole, target: Rel, place: Rel, entry: StackEntry, dir_fd: int = -1) -> Iterator[Item]:
         """Yield an item, unless it is a directory that exists and needs no change.
 
         Raises StepFailed if the stage has a file where a directory is needed, or the reverse.
@@ -288,15 +290,15 @@ class _Planner:
         what = "a directory" if existing.is_dir else "not a directory"
         return self._fail(f'"/{"/".join(target)}" is {what} in the image')
 
-    def _item(self, part: Part, target: Rel, place: Rel, entry: StackEntry, dir_fd: int = -1) -> Item:
+    def _item(self, part: EntryRole, target: Rel, place: Rel, entry: StackEntry, dir_fd: int = -1) -> Item:
         """The item for a new file or directory, or for a file that replaces another."""
         attrs = self._source.attributes(entry)
-        if part is not Part.COPIED or not self._is_plain:  # else skip the call: a context may have a million files
+        if part is not EntryRole.COPIED or not self._is_plain:  # else skip the call: a context may have a million files
             attrs = attributes(part, self._flags, attrs, None, entry.is_dir)
         return Item(target, *attrs, (self._source.stack, place, entry), None, dir_fd)
 
 
-def plan_directory(target: str, stage: Stack, flags: Asked) -> list[Item]:
+def plan_directory(target: str, stage: Stack, flags: CopyFlags) -> list[Item]:
     """The directories that WORKDIR must create, with the owner in ``flags``; empty if all exist. Raises UnsafeLayer."""
     place = stage.resolve(split(target), follow_last=True)
     items = []

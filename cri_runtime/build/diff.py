@@ -26,7 +26,7 @@ from cri_runtime.images.layer import (
 )
 from cri_runtime.images.tree import Rel, Stack, Tree, is_whiteout, split
 from cri_runtime.images.upper import OPAQUE_MARKER
-from cri_runtime.images.xattrs import kept_xattrs
+from cri_runtime.images.xattrs import read_xattrs
 from knarr.linux.rights import RIGHTS
 
 _REDIRECT_XATTR = f"{RIGHTS.overlay_marks}redirect"
@@ -124,7 +124,7 @@ class _Differ:
             return
         entry = directory_entry("/".join(rel), *_attributes(st))
         with self._upper.directory(rel) as fd:
-            entry.pax_headers = kept_xattrs(fd)
+            entry.pax_headers = read_xattrs(fd)
         yield Change(entry)
         if opaque:
             yield Change(file_entry("/".join((*rel, OPAQUE_MARKER)), 0))
@@ -159,7 +159,7 @@ class _Differ:
         entry = file_entry(name, st.st_size, *_attributes(st))
         fd = self._upper.open(rel)
         try:
-            entry.pax_headers = kept_xattrs(fd)
+            entry.pax_headers = read_xattrs(fd)
         finally:
             os.close(fd)
         return Change(entry, rel)

@@ -9,14 +9,14 @@ from functools import partial
 from pathlib import Path
 
 from cri_runtime.build import parser, plan
-from cri_runtime.build.archives import decompressed
+from cri_runtime.build.archives import decompress
 from cri_runtime.build.cache import BuildCache, CacheMounts
 from cri_runtime.build.context.ignore import DOCKERIGNORE, Ignore
 from cri_runtime.build.download import download
 from cri_runtime.build.errors import BuildError
 from cri_runtime.build.instructions import read
 from cri_runtime.build.limit import DEFAULT_BYTES, CacheLimit
-from cri_runtime.build.request import BuildRequest, Download, Report, Tools
+from cri_runtime.build.request import BuildRequest, BuildServices, Download, Report
 from cri_runtime.build.runner import Runner
 from cri_runtime.build.stages import Stages
 from cri_runtime.images.errors import ImageNotFound, InvalidManifest, RegistryError
@@ -96,7 +96,7 @@ class Builder:
             read(dockerfile), request.build_args, request.target, platform, dockerfile.escape, request.contexts
         )
         base = partial(self._base, request.logins, "," in request.platform)
-        tools = Tools(self._store, self.cache, self.runner, base, self.download, self.cache_mounts)
+        tools = BuildServices(self._store, self.cache, self.runner, base, self.download, self.cache_mounts)
         return await Stages(tools, request, build_plan, context, hold, report, platform, dockerfile.escape).finish()
 
     async def _add_index(self, manifests: Sequence[Descriptor], names: Sequence[str]) -> Image:
@@ -186,7 +186,7 @@ def login_for(image: Reference, logins: Mapping[str, Auth]) -> Auth | None:
 def _unpack_context(tar: Path | None, scratch: Path) -> None:
     scratch.mkdir(mode=0o700)
     if tar is not None:
-        with tar.open("rb") as file, LayerReader(decompressed(file)) as reader:
+        with tar.open("rb") as file, LayerReader(decompress(file)) as reader:
             unpack(reader, scratch, limits=_CONTEXT_LIMITS, whiteouts=False)
 
 

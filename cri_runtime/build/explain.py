@@ -6,7 +6,7 @@ BELOW, TEXT, FILE = "below", "instruction", "file "
 _NAMED_MAX = 3
 
 
-def why(before: Mapping[str, str], now: Mapping[str, str], use_cache: bool = True) -> str:
+def explain_miss(before: Mapping[str, str], now: Mapping[str, str], use_cache: bool = True) -> str:
     """The reason, as a text for users.
 
     ``before`` and ``now`` are the step's inputs in the last build and in this one. Their keys are ``below`` (the layers

@@ -13,13 +13,13 @@ from pathlib import Path
 
 from cri_runtime.build import copy
 from cri_runtime.build.archives import unpack_archive
-from cri_runtime.build.attributes import Asked
+from cri_runtime.build.attributes import CopyFlags
 from cri_runtime.build.download import is_url
 from cri_runtime.build.errors import StepFailed
 from cri_runtime.build.git import Repository, clone, parse_repository
-from cri_runtime.build.items import Items, these
+from cri_runtime.build.items import Items, items_from_list
 from cri_runtime.build.owners import resolve_owner
-from cri_runtime.build.request import Tools
+from cri_runtime.build.request import BuildServices
 from cri_runtime.build.state import CopyFiles, MakeDirectory
 from cri_runtime.images.tree import Rel, Stack, Tree, split
 from knarr.linux.trees import remove_tree
@@ -32,7 +32,7 @@ class Files:
 
     def __init__(
         self,
-        tools: Tools,
+        tools: BuildServices,
         context: Tree,
         now_ns: int,
         source: Callable[[ExitStack, str, int], Awaitable[Stack]],
@@ -46,15 +46,15 @@ class Files:
     def directory(self, action: MakeDirectory, stage: Stack) -> Items | None:
         """The directories that a WORKDIR must create; None if they exist. Raises StepFailed, UnsafeLayer."""
         owner = resolve_owner(action.owner, stage, action.line)
-        items = copy.plan_directory(action.path, stage, Asked(owner, None, self._now_ns))
-        return these(items, stage) if items else None
+        items = copy.plan_directory(action.path, stage, CopyFlags(owner, None, self._now_ns))
+        return items_from_list(items, stage) if items else None
 
-    async def copied(self, opened: ExitStack, action: CopyFiles, stage: Stack) -> Items:
+    async def plan_copy(self, opened: ExitStack, action: CopyFiles, stage: Stack) -> Items:
         """The items of a COPY or ADD. They can be read until ``opened`` closes.
 
         Raises BuildError, other ImageErrors, OSError.
         """
-        flags = Asked(resolve_owner(action.owner, stage, action.line), action.mode, self._now_ns)
+        flags = CopyFlags(resolve_owner(action.owner, stage, action.line), action.mode, self._now_ns)
         if action.linked:
             stage = Stack(())
         repositories = [parsed for s in action.sources if action.extract and (parsed := parse_repository(s))]
@@ -79,7 +79,7 @@ class Files:
         return copy.Source(stack, f"--from={action.from_}", keeps_owner=True)
 
     async def _local(
-        self, opened: ExitStack, action: CopyFiles, source: copy.Source, stage: Stack, flags: Asked, unpacks: bool
+        self, opened: ExitStack, action: CopyFiles, source: copy.Source, stage: Stack, flags: CopyFlags, unpacks: bool
     ) -> list[Items]:
         """The items of files in the context or an image. ``unpacks``: unpack the archives among them."""
         unpacked: dict[Rel, Items] = {}
@@ -88,7 +88,7 @@ class Files:
         return [await asyncio.to_thread(copy.plan_copy, action, source, stage, flags, unpacked), *unpacked.values()]
 
     def _archives(
-        self, opened: ExitStack, action: CopyFiles, source: copy.Source, stage: Stack, flags: Asked
+        self, opened: ExitStack, action: CopyFiles, source: copy.Source, stage: Stack, flags: CopyFlags
     ) -> dict[Rel, Items]:
         target = stage.resolve(split(action.target), follow_last=True)
         unpacked: dict[Rel, Items] = {}
@@ -101,7 +101,7 @@ class Files:
                     unpacked[place] = copy.plan_archive(Stack([inside]), stage, target, plain)
         return unpacked
 
-    async def _url(self, opened: ExitStack, action: CopyFiles, url: str, stage: Stack, flags: Asked) -> list[Items]:
+    async def _url(self, opened: ExitStack, action: CopyFiles, url: str, stage: Stack, flags: CopyFlags) -> list[Items]:
         """The items of ADD with a URL: a file named as in the URL, or with ``--unpack`` the contents of an archive."""
         downloaded = await self._tools.download(url, action.checksum)
         name = "" if "/" in downloaded.name or downloaded.name in (".", "..") else downloaded.name
@@ -115,7 +115,7 @@ class Files:
         return await self._local(opened, single, source, stage, flags, unpacks=bool(action.unpack))
 
     async def _repository(
-        self, opened: ExitStack, action: CopyFiles, repository: Repository, stage: Stack, flags: Asked
+        self, opened: ExitStack, action: CopyFiles, repository: Repository, stage: Stack, flags: CopyFlags
     ) -> Items:
         """The items of ADD with a git repository. Files get the time of the commit, and the target is a directory."""
         directory = self._scratch(opened)

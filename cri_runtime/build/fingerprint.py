@@ -13,7 +13,7 @@ from cri_runtime.build.walk import walk
 from cri_runtime.images.digest import Digest, Hasher
 from cri_runtime.images.layer import CHUNK_BYTES
 from cri_runtime.images.tree import Rel, Stack, StackEntry
-from cri_runtime.images.xattrs import kept_xattrs
+from cri_runtime.images.xattrs import read_xattrs
 
 
 def fingerprint(items: Iterable[Item], notes: int = 0) -> tuple[Digest, dict[str, Digest]]:
@@ -74,7 +74,7 @@ def _content_digest(item: Item, kind: str) -> str:
             state.update(chunk)
             if len(chunk) < size:
                 break  # a short read of a regular file means EOF
-        attributes = "".join(f"\0{name}={value!a}" for name, value in sorted(kept_xattrs(fd).items()))
+        attributes = "".join(f"\0{name}={value!a}" for name, value in sorted(read_xattrs(fd).items()))
     finally:
         os.close(fd)
     return "sha256:" + state.hexdigest() + attributes

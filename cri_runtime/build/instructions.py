@@ -15,7 +15,7 @@ from cri_runtime.build.errors import DockerfileError
 from cri_runtime.build.mounts import MountError, parse_mount, source_of
 from cri_runtime.build.parser import Dockerfile, Heredoc, Node, parse
 from cri_runtime.build.words import WordError, split_words
-from knarr.redaction import redacted
+from knarr.redaction import redact
 from knarr.units import parse_duration
 
 NETWORKS = ("default", "none", "host")
@@ -224,7 +224,7 @@ class _Reader:
 
     def _common(self) -> tuple[int, str]:
         flags = [f"--{name}={value}" if value else f"--{name}" for name, value in self._node.flags]
-        return self._node.line, redacted(" ".join([self._node.keyword, *flags, self._node.text]))
+        return self._node.line, redact(" ".join([self._node.keyword, *flags, self._node.text]))
 
     def _flag(self, name: str) -> str:
         values = self._flags.pop(name, [""])

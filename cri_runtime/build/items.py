@@ -23,7 +23,7 @@ from cri_runtime.images.layer import (
     symlink_entry,
 )
 from cri_runtime.images.tree import Rel, Stack, StackEntry
-from cri_runtime.images.xattrs import kept_xattrs
+from cri_runtime.images.xattrs import read_xattrs
 
 _KINDS = {stat.S_IFDIR: "dir", stat.S_IFLNK: "link", stat.S_IFREG: "file"}
 
@@ -133,7 +133,7 @@ class Items:
         return Items([wrapped(stream) for stream in self._streams], self._stage, self._new_directory)
 
 
-def these(items: Sequence[Item], stage: Stack) -> Items:
+def items_from_list(items: Sequence[Item], stage: Stack) -> Items:
     """A list of sorted items, completed by missing parent directories."""
     return Items([lambda: iter(items)], stage, lambda target: Item(target, 0, 0, 0o755, 0))
 
@@ -165,7 +165,7 @@ def write_layer(items: Iterable[Item], writer: LayerWriter) -> WrittenLayer:
         else:
             with open_item(item) as file:
                 entry = file_entry(name, item.size_bytes, item.mode, item.uid, item.gid, mtime)
-                entry.pax_headers = {} if item.source is None else kept_xattrs(file.fileno())
+                entry.pax_headers = {} if item.source is None else read_xattrs(file.fileno())
                 writer.add(entry, file)
     return writer.commit()
 

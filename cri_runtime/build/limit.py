@@ -28,7 +28,7 @@ class Entry:
     size_bytes: int
 
 
-def surplus(entries: Iterable[Entry], bytes_max: int) -> set[str]:
+def select_evictions(entries: Iterable[Entry], bytes_max: int) -> set[str]:
     """The names of the least recently used entries to evict so that the rest fits into ``bytes_max``. Pure.
 
     An entry that alone exceeds the limit is removed without displacing the older ones.
@@ -63,7 +63,7 @@ class CacheLimit:
         async with self._lock:
             shared = {layer.chain_id for image in self._store.images() for layer in image.layers}
             try:
-                if not (names := surplus(await asyncio.to_thread(self._entries, shared), self.bytes_max)):
+                if not (names := select_evictions(await asyncio.to_thread(self._entries, shared), self.bytes_max)):
                     return 0
                 await asyncio.to_thread(self._cache.clear, names)
                 return await asyncio.to_thread(self._mounts.clear, names) + await self._store.sweep()

@@ -26,7 +26,7 @@ def matches_name(pattern: str, name: str) -> bool:
     return _component(pattern).match(name) is not None
 
 
-def excluded(rel: Rel, patterns: Iterable[str]) -> bool:
+def is_excluded(rel: Rel, patterns: Iterable[str]) -> bool:
     """Whether patterns exclude a path or one of its parents. The last match wins; ``!`` re-includes."""
     verdict = False
     for pattern in patterns:

@@ -58,7 +58,7 @@ class RunMount:
 
 
 @dataclass(frozen=True)
-class Bound:
+class MountSource:
     """The source that the runner mounts for one :class:`RunMount`."""
 
     target: str

@@ -18,11 +18,11 @@ def resolve_owner(text: str, stage: Stack, line: int) -> tuple[int, int] | None:
     if not text:
         return None
     user, colon, group = text.partition(":")
-    uid, gid = _numbers(user, "user", "etc/passwd", stage, line)
-    return uid, _numbers(group, "group", "etc/group", stage, line)[0] if colon and group else gid
+    uid, gid = _lookup_ids(user, "user", "etc/passwd", stage, line)
+    return uid, _lookup_ids(group, "group", "etc/group", stage, line)[0] if colon and group else gid
 
 
-def _numbers(name: str, what: str, file: str, stage: Stack, line: int) -> tuple[int, int]:
+def _lookup_ids(name: str, what: str, file: str, stage: Stack, line: int) -> tuple[int, int]:
     """The ids of a user and of its group. For a group, only the first id is meaningful."""
     if name.isdecimal():
         return int(name), int(name)

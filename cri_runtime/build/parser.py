@@ -114,13 +114,13 @@ def _nodes(lines: list[str], escape: str) -> Iterator[Node]:
     continued = re.compile(rf"(?<!{re.escape(escape)}){re.escape(escape)}[ \t]*\Z")
     at = 0
     while at < len(lines):
-        if _ignored(lines[at]):
+        if _is_blank_or_comment(lines[at]):
             at += 1
             continue
         start, parts = at, list[str]()
         while at < len(lines):
             line, at = lines[at], at + 1
-            if parts and _ignored(line):
+            if parts and _is_blank_or_comment(line):
                 continue
             match = continued.search(line)
             parts.append(line[: match.start()] if match else line)
@@ -137,7 +137,7 @@ def _nodes(lines: list[str], escape: str) -> Iterator[Node]:
         yield Node(keyword, flags, text, start + 1, heredocs)
 
 
-def _ignored(line: str) -> bool:
+def _is_blank_or_comment(line: str) -> bool:
     stripped = line.strip()
     return not stripped or stripped.startswith("#")
 

@@ -11,17 +11,17 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Protocol
 
-from cri_runtime.build.agent import forwarded
+from cri_runtime.build.agent import forward_agent
 from cri_runtime.build.cache import BuildCache, Record
 from cri_runtime.build.diff import layer_of
 from cri_runtime.build.errors import BuildError, StepFailed
-from cri_runtime.build.explain import BELOW, FILE, TEXT, why
+from cri_runtime.build.explain import BELOW, FILE, TEXT, explain_miss
 from cri_runtime.build.files import Files
 from cri_runtime.build.fingerprint import fingerprint, fingerprint_of
 from cri_runtime.build.items import Items, write_layer
-from cri_runtime.build.mounts import Bound, RunMount
-from cri_runtime.build.request import BuildRequest, Tools
-from cri_runtime.build.runner import Ran, RunError
+from cri_runtime.build.mounts import MountSource, RunMount
+from cri_runtime.build.request import BuildRequest, BuildServices
+from cri_runtime.build.runner import RunError, RunResult
 from cri_runtime.build.state import Action, CopyFiles, MakeDirectory, RunCommand
 from cri_runtime.images.digest import Digest
 from cri_runtime.images.layer import LayerWriter, WrittenLayer
@@ -57,12 +57,12 @@ class Step(Protocol):
         """Report a status of this step."""
 
 
-class Performer:
+class ActionExecutor:
     """Executes the actions of one stage. ``source(name, line)`` returns the chain ids of a stage or image."""
 
     def __init__(
         self,
-        tools: Tools,
+        tools: BuildServices,
         request: BuildRequest,
         context: Tree,
         now: str,
@@ -103,7 +103,9 @@ class Performer:
     async def _copy(self, step: Step, action: CopyFiles, diff_ids: Sequence[Digest]) -> Record:
         with ExitStack() as opened:
             stage = self._open(opened, chain_ids(diff_ids))
-            return await self._layer_of(step, await self._files.copied(opened, action, stage), diff_ids, action.linked)
+            return await self._layer_of(
+                step, await self._files.plan_copy(opened, action, stage), diff_ids, action.linked
+            )
 
     async def _open_source(self, opened: ExitStack, name: str, line: int) -> Stack:
         """The files of a stage or image."""
@@ -160,7 +162,7 @@ class Performer:
 
     async def _mounts(
         self, used: AsyncExitStack, action: RunCommand
-    ) -> tuple[list[Bound], list[str], Mapping[str, str]]:
+    ) -> tuple[list[MountSource], list[str], Mapping[str, str]]:
         """Prepare the mounts of a command.
 
         Returns the mounts for the runner, a text per mount for the cache to compare, and variables for the command.
@@ -174,7 +176,9 @@ class Performer:
                     variables[mount.env] = secret.decode("utf-8", "surrogateescape")
                 if secret is not None and mount.target:
                     owner = (mount.uid, mount.gid)
-                    bounds.append(Bound(mount.target, readonly=True, content=secret, mode=mount.mode, owner=owner))
+                    bounds.append(
+                        MountSource(mount.target, readonly=True, content=secret, mode=mount.mode, owner=owner)
+                    )
                 continue
             if mount.kind == "ssh":
                 marks.append(f"ssh {mount.id}")
@@ -188,14 +192,14 @@ class Performer:
                 bound, mark = await self._seeded_cache(used, mount, action.line)
             elif mount.kind == "cache":
                 directory = await used.enter_async_context(self._tools.cache_mounts.use(mount))
-                bound, mark = Bound(mount.target, directory, readonly=mount.readonly), f"cache {mount.id}"
+                bound, mark = MountSource(mount.target, directory, readonly=mount.readonly), f"cache {mount.id}"
             else:
-                bound, mark = Bound(mount.target, tmpfs_bytes=mount.size_bytes), f"tmpfs {mount.size_bytes}"
+                bound, mark = MountSource(mount.target, tmpfs_bytes=mount.size_bytes), f"tmpfs {mount.size_bytes}"
             bounds.append(bound)
             marks.append(mark)
         return bounds, marks, variables
 
-    async def _seeded_cache(self, used: AsyncExitStack, mount: RunMount, line: int) -> tuple[Bound, str]:
+    async def _seeded_cache(self, used: AsyncExitStack, mount: RunMount, line: int) -> tuple[MountSource, str]:
         """The mount of a cache that is seeded from a stage or image. Changes by commands are stored separately.
 
         Only one command at a time can use it, since the kernel writes to a directory through only one overlay.
@@ -205,7 +209,7 @@ class Performer:
         directory = await used.enter_async_context(self._tools.cache_mounts.use(cache))
         return replace(bound, kept=directory), f"cache {mount.id} {mark}"
 
-    async def _agent(self, used: AsyncExitStack, mount: RunMount, line: int) -> list[Bound]:
+    async def _agent(self, used: AsyncExitStack, mount: RunMount, line: int) -> list[MountSource]:
         """The mount of a socket to the user's ssh agent; empty if there is no agent and the mount permits that."""
         agent = self._request.agents.get(mount.id)
         if agent is None:
@@ -213,8 +217,8 @@ class Performer:
                 raise StepFailed(line, f'the ssh agent "{mount.id}" is required: pass it with --ssh {mount.id}')
             return []
         directory = self._scratch(used)
-        socket = await used.enter_async_context(forwarded(agent, directory, mount.mode, (mount.uid, mount.gid)))
-        return [Bound(mount.target, socket)]
+        socket = await used.enter_async_context(forward_agent(agent, directory, mount.mode, (mount.uid, mount.gid)))
+        return [MountSource(mount.target, socket)]
 
     def _scratch(self, opened: ExitStack | AsyncExitStack) -> Path:
         """Create an empty directory, which is removed when ``opened`` closes."""
@@ -228,7 +232,7 @@ class Performer:
             raise StepFailed(line, f'the secret "{mount.id}" is required: pass it with --secret id={mount.id},src=FILE')
         return self._request.secrets.get(mount.id)
 
-    async def _bind(self, mount: RunMount, line: int) -> tuple[Bound, str]:
+    async def _bind(self, mount: RunMount, line: int) -> tuple[MountSource, str]:
         """Prepare the mount of a path in the context, a stage or an image.
 
         For the cache, paths in the context are identified by their content, others by the chain id of the source.
@@ -246,7 +250,7 @@ class Performer:
             mark = f"{''.join(chain[-1:])} {mount.source}"
             if not mount.from_:
                 mark = await asyncio.to_thread(fingerprint_of, stack, place)
-            return Bound(mount.target, layers=layers, inside="/".join(place), readonly=mount.readonly), mark
+            return MountSource(mount.target, layers=layers, inside="/".join(place), readonly=mount.readonly), mark
 
     async def _run_uncached(
         self,
@@ -254,7 +258,7 @@ class Performer:
         action: RunCommand,
         chain: Sequence[Digest],
         diff_ids: Sequence[Digest],
-        mounts: Sequence[Bound],
+        mounts: Sequence[MountSource],
     ) -> Record:
         """Run a command, and return the record of its changes. It has no layer if the command changed nothing."""
         if self._tools.runner is None:
@@ -285,7 +289,7 @@ class Performer:
             raise StepFailed(action.line, f"cannot run {_format_command(action)}: {err}") from err
         return Record(self._now) if layer is None else self._to_record(layer, diff_ids)
 
-    async def _offer_debug_shell(self, step: Step, result: Ran, failure: StepFailed) -> None:
+    async def _offer_debug_shell(self, step: Step, result: RunResult, failure: StepFailed) -> None:
         """Offer a shell in the container of a failed command, if the request asks for one."""
         if self._request.on_error is None or result.shell is None:
             return
@@ -309,7 +313,7 @@ class Performer:
         before = self._tools.cache.note(step.place, _hash_inputs(parts))
         record = self._tools.cache.get(key) if self._request.use_cache else None
         if record is None or (record.layer is not None and record.layer.digest not in self._store.blobs):
-            step.say("missed", why(before, _hash_inputs(parts), self._request.use_cache))
+            step.say("missed", explain_miss(before, _hash_inputs(parts), self._request.use_cache))
             return None
         self._tools.cache.touch(key)
         step.say("cached", "")
@@ -341,4 +345,4 @@ def _exit_text(action: RunCommand, code: int, last: Sequence[str]) -> str:
     return f"{_format_command(action)} exited with code {code}{'; last output:' if output else ''}{output}"
 
 
-__all__ = ["BuildError", "Performer", "Step"]
+__all__ = ["BuildError", "ActionExecutor", "Step"]

@@ -94,7 +94,7 @@ def plan_build(
     target_stage = _target(stages, target)
     declared = {name for i in instructions if isinstance(i, Arg) for name, _ in i.pairs}
     return Plan(
-        tuple(stages[number] for number in sorted(_needed(stages, target_stage, escape))),
+        tuple(stages[number] for number in sorted(_required_stages(stages, target_stage, escape))),
         global_args,
         tuple(sorted(set(build_args) - declared - _PREDEFINED - set(automatic))),
     )
@@ -169,7 +169,7 @@ def _target(stages: Sequence[Stage], target: str) -> Stage:
     raise PlanError(0, f'the Dockerfile has no stage "{target}"{hint}')
 
 
-def _needed(stages: Sequence[Stage], target: Stage, escape: str) -> set[int]:
+def _required_stages(stages: Sequence[Stage], target: Stage, escape: str) -> set[int]:
     needed: set[int] = set()
     todo = [target.number]
     by_number = {stage.number: stage for stage in stages}

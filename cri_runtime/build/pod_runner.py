@@ -18,10 +18,10 @@ from pathlib import Path
 from typing import Any
 
 from cri_runtime.build.binds import MOUNTS, make_binds, unmount_below
-from cri_runtime.build.mounts import Bound
-from cri_runtime.build.runner import Output, Ran, RunError, Shell
+from cri_runtime.build.mounts import MountSource
+from cri_runtime.build.runner import Output, RunError, RunResult, Shell
 from cri_runtime.build.state import SCRIPT_PATH, RunCommand
-from cri_runtime.finishing import to_its_end
+from cri_runtime.finishing import shielded
 from cri_runtime.images.manifest import ImageConfig
 from cri_runtime.network.errors import NetworkError
 from cri_runtime.network.types import PodIdentity
@@ -31,8 +31,8 @@ from cri_runtime.pod.documents import write_spec
 from cri_runtime.pod.errors import PodError
 from cri_runtime.pod.execs import Session
 from cri_runtime.pod.sandboxes import SHM_BYTES, unmount
-from cri_runtime.pod.users import User, Wanted, read_from_layers, resolve
-from cri_runtime.pod.world import World
+from cri_runtime.pod.users import User, UserRequest, read_from_layers, resolve
+from cri_runtime.pod.world import RuntimeState
 from cri_runtime.shim.spec import Mount, Spec
 from cri_runtime.shim.supervisor import NETNS, SHARED
 from knarr.linux.trees import remove_tree
@@ -50,14 +50,14 @@ _READ_BYTES = 64 << 10
 class PodRunner:
     """Implements :class:`cri_runtime.build.runner.Runner`."""
 
-    def __init__(self, runtime: World) -> None:
+    def __init__(self, runtime: RuntimeState) -> None:
         self._world = runtime
         digest = hashlib.sha256(os.fsencode(runtime.root)).hexdigest()
         self.cgroup = f"/knarr-build-{digest[:8]}"
         """The parent cgroup of all commands of this runtime directory. It exists only while a command runs."""
 
     @classmethod
-    def after_recovery(cls, runtime: World) -> "PodRunner":
+    def after_recovery(cls, runtime: RuntimeState) -> "PodRunner":
         """Create the runner after a restart of the runtime, and clean up the builds of a killed runtime first."""
         runner = cls(runtime)
         runner._discard_leftovers()
@@ -79,20 +79,20 @@ class PodRunner:
 
     @asynccontextmanager
     async def run(
-        self, command: RunCommand, lower: Sequence[Path], output: Output, mounts: Sequence[Bound] = ()
-    ) -> AsyncIterator[Ran]:
+        self, command: RunCommand, lower: Sequence[Path], output: Output, mounts: Sequence[MountSource] = ()
+    ) -> AsyncIterator[RunResult]:
         """Run a command in a new pod (:meth:`.runner.Runner.run`)."""
         run = _Run(self._world, f"{self.cgroup}/{secrets.token_hex(16)}", command, lower, mounts)
         async with AsyncExitStack() as stack:
-            stack.push_async_callback(_finished, run)
+            stack.push_async_callback(_clean_up_shielded, run)
             try:
                 code = await run.execute(output)
             except (PodError, NetworkError) as err:
                 raise RunError(str(err)) from err
-            yield Ran(code, run.home / "upper", run.shell)
+            yield RunResult(code, run.home / "upper", run.shell)
 
 
-async def _finished(run: "_Run") -> None:
+async def _clean_up_shielded(run: "_Run") -> None:
     """Clean up completely, even if the build is cancelled meanwhile."""
     await asyncio.shield(run.clean_up())
 
@@ -101,7 +101,12 @@ class _Run:
     """The pod of one command."""
 
     def __init__(
-        self, runtime: World, cgroup: str, command: RunCommand, lower: Sequence[Path], mounts: Sequence[Bound]
+        self,
+        runtime: RuntimeState,
+        cgroup: str,
+        command: RunCommand,
+        lower: Sequence[Path],
+        mounts: Sequence[MountSource],
     ) -> None:
         self._world = runtime
         self._command = command
@@ -122,7 +127,7 @@ class _Run:
 
     async def execute(self, output: Output) -> int:
         """Create the pod, run the command, and return its exit code. Raises PodError, NetworkError, OSError."""
-        await to_its_end(self._set_up())
+        await shielded(self._set_up())
         async with _lines(output) as ends:
             config = self._config(self._command.argv)
             return await (await self._start(self.id, config, attach=["stdout", "stderr"], fds=ends))
@@ -194,7 +199,7 @@ class _Run:
         cgroup = self._cgroups[name]
         limits = replace(spec.limits_of(_NO_LIMITS), devices=spec.DEVICE_RULES)
         document = self._spec(name, config)
-        document["cgroup"] = spec.joining(self._world.cgroups.create(cgroup, limits))
+        document["cgroup"] = spec.cgroup_spec(self._world.cgroups.create(cgroup, limits))
         document["process"]["apparmor"] = await self._world.apparmor.default()
         write_spec(self.home, document)
         exited = self._exits[name] = asyncio.get_running_loop().create_future()
@@ -250,7 +255,7 @@ class _Run:
 
     def _spec(self, name: str, config: cri.ContainerConfig) -> Spec:
         """The container's spec, as for the equivalent CRI request, with the mounts of RUN."""
-        places = spec.Places(
+        places = spec.HostPaths(
             self.home,
             self._shared,
             self._lower,
@@ -273,7 +278,7 @@ class _Run:
     def _user(self) -> User:
         user, _, group = self._command.user.partition(":")
         passwd, groups = (read_from_layers(self._lower, f"etc/{name}") for name in ("passwd", "group"))
-        return resolve(Wanted(user, group, merge=not group), passwd, groups)
+        return resolve(UserRequest(user, group, merge=not group), passwd, groups)
 
     async def clean_up(self) -> None:
         """Remove everything that was created, however far the command got."""
@@ -318,10 +323,10 @@ class _Shell(Session):
         await self._closed.wait()
 
 
-def _script(command: RunCommand) -> list[Bound]:
+def _script(command: RunCommand) -> list[MountSource]:
     if not command.script:
         return []
-    return [Bound(SCRIPT_PATH, readonly=True, content=command.script.encode(), mode=0o755)]
+    return [MountSource(SCRIPT_PATH, readonly=True, content=command.script.encode(), mode=0o755)]
 
 
 _NO_LIMITS = cri.LinuxContainerResources()

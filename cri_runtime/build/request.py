@@ -71,7 +71,7 @@ class Download:
 
 
 @dataclass(frozen=True)
-class Tools:
+class BuildServices:
     """The parts of the runtime that a build uses."""
 
     store: ImageStore

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Protocol
 
-from cri_runtime.build.mounts import Bound
+from cri_runtime.build.mounts import MountSource
 from cri_runtime.build.state import RunCommand
 from cri_runtime.session import Session
 
@@ -26,7 +26,7 @@ OpenShell = Callable[[], Awaitable[Shell]]
 
 
 @dataclass(frozen=True)
-class Ran:
+class RunResult:
     """The result of a command that has exited."""
 
     exit_code: int
@@ -44,8 +44,8 @@ class Runner(Protocol):
     """Runs commands in containers."""
 
     def run(
-        self, command: RunCommand, lower: Sequence[Path], output: Output, mounts: Sequence[Bound] = ()
-    ) -> AbstractAsyncContextManager[Ran]:
+        self, command: RunCommand, lower: Sequence[Path], output: Output, mounts: Sequence[MountSource] = ()
+    ) -> AbstractAsyncContextManager[RunResult]:
         """Run a command to completion in the layers ``lower`` (topmost first). Cancelling kills it.
 
         Raises RunError, OSError.

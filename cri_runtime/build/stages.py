@@ -13,8 +13,8 @@ from cri_runtime.build import plan
 from cri_runtime.build.cache import BuildCache, Record
 from cri_runtime.build.errors import BuildError, PlanError, StepFailed
 from cri_runtime.build.instructions import Instruction, read_triggers
-from cri_runtime.build.perform import Performer
-from cri_runtime.build.request import BuildRequest, Report, Tools
+from cri_runtime.build.perform import ActionExecutor
+from cri_runtime.build.request import BuildRequest, BuildServices, Report
 from cri_runtime.build.state import StageState, apply, begin
 from cri_runtime.images.digest import Digest
 from cri_runtime.images.errors import ImageError
@@ -68,7 +68,7 @@ class Stages:
 
     def __init__(
         self,
-        tools: Tools,
+        tools: BuildServices,
         request: BuildRequest,
         build_plan: plan.Plan,
         context: Tree,
@@ -137,7 +137,7 @@ class Stages:
         request = self._request
         if stage.name in request.no_cache_stages:
             request = replace(request, use_cache=False)
-        executor = Performer(self._tools, request, self._context, self._now, self._epoch, source)
+        executor = ActionExecutor(self._tools, request, self._context, self._now, self._epoch, source)
         for position, instruction in enumerate(instructions):
             names = (*self._request.tags[:1], self._request.target, stage.title, str(position))
             place = " ".join(names if self._platform == Platform.host() else (*names, str(self._platform)))
@@ -208,7 +208,7 @@ class Stages:
         return step
 
     async def _instruction(
-        self, built: _StageResult, instruction: Instruction, executor: Performer, step: _Step
+        self, built: _StageResult, instruction: Instruction, executor: ActionExecutor, step: _Step
     ) -> None:
         built.state, action = apply(built.state, instruction)
         record = Record(EPOCH)

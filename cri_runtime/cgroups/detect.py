@@ -5,7 +5,7 @@ from pathlib import Path
 from cri_runtime.cgroups.base import CgroupError, Cgroups
 from cri_runtime.cgroups.v1 import V1
 from cri_runtime.cgroups.v2 import V2
-from cri_runtime.cgroups.watched import Watched
+from cri_runtime.cgroups.watched import EmulatedCgroups
 
 V1_CONTROLLERS = ("cpu", "cpuacct", "cpuset", "memory", "devices", "pids", "hugetlb", "freezer")
 TOP = Path("/sys/fs/cgroup")
@@ -17,7 +17,7 @@ def detect(mountinfo: Path = Path("/proc/self/mountinfo")) -> Cgroups:
     """The host's cgroups, by what is mounted. Raises CgroupError when there are none."""
     mounts = mountinfo.read_text(errors="surrogateescape")
     if f" - tmpfs {NO_CGROUPS} " in mounts:
-        return Watched(TOP)
+        return EmulatedCgroups(TOP)
     tops, unified = parse(mounts)
     if "memory" in tops:
         return V1(tops, unified)

@@ -7,10 +7,10 @@ from pathlib import Path
 
 from cri_runtime.cgroups.base import CgroupError
 
-Place = str | Path
+StrPath = str | Path
 
 
-def make(directory: Place) -> None:
+def create_cgroup(directory: StrPath) -> None:
     """Create a cgroup and its missing ancestors; it may exist. Raises OSError."""
     try:
         os.mkdir(directory)
@@ -18,7 +18,7 @@ def make(directory: Place) -> None:
         os.makedirs(directory, exist_ok=True)
 
 
-def write(path: Place, *values: str) -> None:
+def write(path: StrPath, *values: str) -> None:
     """Write each of ``values`` with a separate call, as the kernel requires. Raises CgroupError naming file and
     value."""
     value = values[0]
@@ -33,7 +33,7 @@ def write(path: Place, *values: str) -> None:
         raise CgroupError(err.errno, f'cannot write "{value}": {err.strerror}', str(path)) from err
 
 
-def read(path: Place) -> str:
+def read(path: StrPath) -> str:
     """The text, stripped; empty when there is no such file."""
     try:
         with open(path) as file:
@@ -42,21 +42,21 @@ def read(path: Place) -> str:
         return ""
 
 
-def read_int(path: Place) -> int | None:
+def read_int(path: StrPath) -> int | None:
     """The number in the file; None if the file is missing or holds ``max`` or other text."""
     text = read(path)
     return int(text) if text.lstrip("-").isdigit() else None
 
 
-def read_table(path: Place) -> dict[str, int]:
+def read_table(path: StrPath) -> dict[str, int]:
     """Parse a file of ``name number`` lines."""
     rows = (line.split() for line in read(path).splitlines())
     return {row[0]: int(row[1]) for row in rows if len(row) == 2 and row[1].isdigit()}
 
 
-def write_all(writes: Sequence[tuple[Place, str]], read_old: Callable[[Place], str] = read) -> None:
+def write_all(writes: Sequence[tuple[StrPath, str]], read_old: Callable[[StrPath], str] = read) -> None:
     """Do all writes or none: after a failure, write the old values back. Raises CgroupError."""
-    undo: list[tuple[Place, str]] = []
+    undo: list[tuple[StrPath, str]] = []
     try:
         for path, value in writes:
             old = read_old(path)
@@ -68,7 +68,7 @@ def write_all(writes: Sequence[tuple[Place, str]], read_old: Callable[[Place], s
         raise
 
 
-def absent_swap(file: Place) -> bool:
+def is_missing_swap_file(file: StrPath) -> bool:
     """Whether the file is a swap limit that is missing because the kernel has no swap accounting."""
     return str(file).endswith(("/memory.memsw.limit_in_bytes", "/memory.swap.max")) and not os.path.exists(file)
 
@@ -79,7 +79,7 @@ def ancestors(path: str) -> list[str]:
     return ["/" + "/".join(names[:length]) for length in range(1, len(names))]
 
 
-def remove_tree(directory: Place) -> bool:
+def remove_tree(directory: StrPath) -> bool:
     """Remove a cgroup and those below it. False while one has processes."""
     if _rmdir(directory):
         return True
@@ -87,7 +87,7 @@ def remove_tree(directory: Place) -> bool:
     return not busy and _rmdir(directory)
 
 
-def _rmdir(directory: Place) -> bool:
+def _rmdir(directory: StrPath) -> bool:
     try:
         os.rmdir(directory)
     except FileNotFoundError:
@@ -97,14 +97,14 @@ def _rmdir(directory: Place) -> bool:
     return True
 
 
-def _subdirectories(directory: Place) -> list[str]:
+def _subdirectories(directory: StrPath) -> list[str]:
     try:
         return [entry.path for entry in os.scandir(directory) if entry.is_dir(follow_symlinks=False)]
     except OSError:
         return []
 
 
-def pids_of(directory: Place) -> list[int]:
+def pids_of(directory: StrPath) -> list[int]:
     """The processes in a cgroup and its descendants, which a privileged container may have created."""
     pids = [int(pid) for pid in read(f"{directory}/cgroup.procs").split()]
     for child in _subdirectories(directory):
@@ -112,6 +112,6 @@ def pids_of(directory: Place) -> list[int]:
     return pids
 
 
-def subdirectory_names(directory: Place) -> list[str]:
+def subdirectory_names(directory: StrPath) -> list[str]:
     """Names of the cgroups directly below."""
     return sorted(os.path.basename(child) for child in _subdirectories(directory))

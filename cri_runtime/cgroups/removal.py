@@ -11,13 +11,13 @@ from knarr.programs import wait_readable
 
 log = logging.getLogger(__name__)
 
-LAST_BREATH_S = 5.0
+EXIT_TIMEOUT_S = 5.0
 """How long the kernel may keep a cgroup whose last process is still exiting but is no longer listed, seconds."""
 
 
 async def remove_cgroup(cgroups: Cgroups, path: str) -> None:
     """Remove a container's cgroup, after killing the processes that are left in it."""
-    deadline = asyncio.get_running_loop().time() + LAST_BREATH_S
+    deadline = asyncio.get_running_loop().time() + EXIT_TIMEOUT_S
     while not cgroups.remove(path):
         if remaining := cgroups.pids(path):
             cgroups.kill(path)

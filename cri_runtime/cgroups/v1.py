@@ -11,9 +11,9 @@ from pathlib import Path
 
 from cri_runtime.cgroups.base import CgroupError, Join, Usage
 from cri_runtime.cgroups.files import (
-    absent_swap,
     ancestors,
-    make,
+    create_cgroup,
+    is_missing_swap_file,
     pids_of,
     read,
     read_int,
@@ -26,12 +26,12 @@ from cri_runtime.cgroups.files import (
 from cri_runtime.cgroups.limits import CPU_PERIOD_US, Limits, v1_writes, v2_writes
 from cri_runtime.cgroups.v2 import V2
 
-ALWAYS = ("cpu", "cpuacct", "memory", "pids", "devices")
+REQUIRED_CONTROLLERS = ("cpu", "cpuacct", "memory", "pids", "devices")
 """Controllers for which every container has a cgroup. cpuset and hugetlb get one only when they are limited."""
-SHOWN = (*ALWAYS, "cpuset")
+MOUNTED_CONTROLLERS = (*REQUIRED_CONTROLLERS, "cpuset")
 """Controllers that are mounted in a container."""
 
-GATHER_ROUNDS = 5
+MIGRATE_ROUNDS = 5
 
 UNLIMITED_BYTES = 1 << 62
 """A memory.limit_in_bytes above this means: no limit."""
@@ -57,7 +57,7 @@ class V1:
         try:
             self._make(controllers, path)
             if self._unified:
-                make(self._unified + path)
+                create_cgroup(self._unified + path)
             self._write(path, limits, fresh=True)
         except OSError as err:
             self.remove(path)
@@ -124,7 +124,7 @@ class V1:
 
     def mounts(self) -> list[tuple[str, str, str]]:
         """See the protocol. v2 is not among them: programs that find it mounted look for their limits there."""
-        mounted = [c for c in SHOWN if c in self._tops]
+        mounted = [c for c in MOUNTED_CONTROLLERS if c in self._tops]
         by_top: dict[str, list[str]] = {}
         for controller in mounted:
             by_top.setdefault(self._tops[controller], []).append(controller)
@@ -175,7 +175,7 @@ class V1:
     def _needed_controllers(self, limits: Limits) -> list[str]:
         freezer = () if self._unified else ("freezer",)  # v2 can freeze too
         needed = {
-            *(SHOWN if limits.is_writable else ALWAYS),
+            *(MOUNTED_CONTROLLERS if limits.is_writable else REQUIRED_CONTROLLERS),
             *freezer,
             *(controller for controller, _, _ in v1_writes(limits)),
         }
@@ -193,7 +193,7 @@ class V1:
 
     def _write(self, path: str, limits: Limits, fresh: bool) -> None:
         writes = [(f"{self._dir(c, path)}/{name}", value) for c, name, value in v1_writes(limits) if c in self._tops]
-        writes = [(file, value) for file, value in writes if not absent_swap(file)]
+        writes = [(file, value) for file, value in writes if not is_missing_swap_file(file)]
         if self._unified and limits.hugepage_bytes and "hugetlb" not in self._tops:
             V2(Path(self._unified)).delegate(path)
             hugepages = v2_writes(Limits(hugepage_bytes=limits.hugepage_bytes))
@@ -217,7 +217,7 @@ class V1:
 
     def _make(self, controllers: Iterable[str], path: str) -> None:
         for controller in controllers:
-            make(self._dir(controller, path))
+            create_cgroup(self._dir(controller, path))
             if controller == "cpuset":
                 self._seed_cpuset(path)
 
@@ -225,7 +225,7 @@ class V1:
         """Move the cgroup's processes into the hierarchy of a newly added controller. The next round finds a
         child that was forked while its parent was being moved. If a process forks faster than that, give up."""
         directory = self._dir(controller, path)
-        for _ in range(GATHER_ROUNDS):
+        for _ in range(MIGRATE_ROUNDS):
             for pid in set(pids_of(self._dir("pids", path))) - set(pids_of(directory)):
                 try:
                     write(f"{directory}/cgroup.procs", str(pid))

@@ -6,8 +6,8 @@ from pathlib import Path
 from cri_runtime.cgroups.base import CgroupError, Join, Usage
 from cri_runtime.cgroups.devices import restrict
 from cri_runtime.cgroups.files import (
-    absent_swap,
     ancestors,
+    is_missing_swap_file,
     pids_of,
     read,
     read_int,
@@ -55,7 +55,9 @@ class V2:
         if limits.memory_bytes > 0:
             _refuse_less_than_used(directory, limits.memory_bytes)
         writes = [(directory / name, value) for _, name, value in v2_writes(limits)]
-        write_all([(file, value) for file, value in writes if not absent_swap(file) and _should_write(file, value)])
+        write_all(
+            [(file, value) for file, value in writes if not is_missing_swap_file(file) and _should_write(file, value)]
+        )
         if limits.devices is not None and not RIGHTS.is_confined:  # there the kernel refuses to create device files
             restrict(directory, limits.devices)
 

@@ -13,14 +13,14 @@ from pathlib import Path
 from cri_runtime.cgroups.base import Join, Usage
 from cri_runtime.cgroups.files import ancestors, read, read_int, subdirectory_names
 from cri_runtime.cgroups.limits import Limits
-from cri_runtime.linux.members import members, signal_all
+from cri_runtime.linux.members import pids_by_container, signal_all
 
 WATCH_S = 1.0
 """How often memory is compared with the limits. A container can exceed its limit for that long."""
 TICK_NS = 10**9 // os.sysconf("SC_CLK_TCK")
 
 
-class Watched:
+class EmulatedCgroups:
     """See :class:`cri_runtime.cgroups.base.Cgroups`; ``top`` is a directory in memory."""
 
     version = "none"
@@ -93,7 +93,7 @@ class Watched:
 
     def pids(self, path: str) -> list[int]:
         """See the protocol."""
-        return list(members().get(self._dir(path).name, ()))
+        return list(pids_by_container().get(self._dir(path).name, ()))
 
     def remove(self, path: str) -> bool:
         """See the protocol."""
@@ -135,7 +135,7 @@ class Watched:
     def _recent(self, container: str) -> list[int]:
         """The recently seen pids of a container. One scan of /proc serves all containers measured together."""
         if time.monotonic() > self._seen_at + WATCH_S / 2:
-            self._seen, self._seen_at = members(), time.monotonic()
+            self._seen, self._seen_at = pids_by_container(), time.monotonic()
         return self._seen.get(container, [])
 
 

@@ -4,13 +4,13 @@ from pathlib import Path
 
 from cri_runtime.engine.containers.attempts import Attempts
 from cri_runtime.engine.containers.containers import Containers
-from cri_runtime.engine.containers.health import Health
+from cri_runtime.engine.containers.health import HealthMonitor
 from cri_runtime.engine.containers.record import Container
 from cri_runtime.engine.events import Events
 from cri_runtime.engine.networks.networks import Networks
 from cri_runtime.engine.runtime import Runtime
 from cri_runtime.engine.streams.streams import Streams
-from cri_runtime.engine.volumes import ABOUT, Volumes
+from cri_runtime.engine.volumes import METADATA_FILE, Volumes
 
 
 class Engine:
@@ -26,7 +26,7 @@ class Engine:
         attempts = Attempts(runtime, self.volumes, self.networks, program)
         self.containers = Containers(runtime, state_dir / "containers", table, attempts, self.events)
         self.streams = Streams(runtime, self.containers, self.volumes)
-        self._health = Health(self.containers, self.streams.execs)
+        self._health = HealthMonitor(self.containers, self.streams.execs)
         self.containers.observers += [self._health, self.streams]
 
     async def recover(self) -> None:
@@ -43,7 +43,7 @@ class Engine:
     @property
     def warnings(self) -> list[str]:
         """The warnings about damaged records that ``docker info`` shows."""
-        volumes = [str(volume.data.with_name(ABOUT)) for volume in self.volumes.all() if volume.is_damaged]
+        volumes = [str(volume.data.with_name(METADATA_FILE)) for volume in self.volumes.all() if volume.is_damaged]
         paths = [*self.containers.unreadable, *self.networks.catalog.unreadable, *volumes]
         return [
             f"WARNING: the record {path} is unreadable, and its data is kept: restore or delete it" for path in paths

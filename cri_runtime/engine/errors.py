@@ -64,11 +64,11 @@ _BY_CODE: dict[str, type[EngineError]] = {
     "FAILED_PRECONDITION": Conflict,
 }
 
-FAILURES = (EngineError, CallFailed, OSError)
+EXPECTED_ERRORS = (EngineError, CallFailed, OSError)
 """Errors that callers are expected to handle."""
 
 
-def worded(err: Exception) -> EngineError:
+def to_engine_error(err: Exception) -> EngineError:
     """Convert one of EXPECTED_ERRORS to the error that the client receives."""
     if isinstance(err, CallFailed) and "unknown service knarr." in err.details:
         return Unsupported(

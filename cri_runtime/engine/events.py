@@ -19,9 +19,9 @@ from knarr.files import replace_file
 
 log = logging.getLogger(__name__)
 
-KEPT = 256
+HISTORY_MAX = 256
 """How many past events clients can get, as in Docker."""
-LINES_MAX = 4 * KEPT
+LINES_MAX = 4 * HISTORY_MAX
 UNREAD_MAX = 4096
 """How many unread events a client may have before its stream is closed."""
 KINDS = (
@@ -48,7 +48,7 @@ class Events:
     def __init__(self, path: Path) -> None:
         """Raises UnsupportedVersion."""
         self._path = path
-        self._history: deque[str] = deque(maxlen=KEPT)
+        self._history: deque[str] = deque(maxlen=HISTORY_MAX)
         self._lines = 0  # in the file
         self._queues: set[asyncio.Queue[Event | None]] = set()
         with suppress(FileNotFoundError):
@@ -120,7 +120,7 @@ class Events:
             self._queues.discard(queue)
 
 
-def is_wanted(event: Event, filters: Filters) -> bool:
+def matches_filters(event: Event, filters: Filters) -> bool:
     """Pure: whether an event matches the filters."""
     actor, kind = event["Actor"], event["Type"]
     name = actor["Attributes"].get("name", "")

@@ -47,9 +47,9 @@ class Filters:
         """Whether the filter is not given, or names one of ``values``."""
         return self.passes(name, lambda value: value in values)
 
-    def finds(self, name: str, *texts: str) -> bool:
+    def matches_regex(self, name: str, *texts: str) -> bool:
         """Whether the filter is not given, or has a regular expression that is found in one of ``texts``."""
-        return self.passes(name, lambda pattern: any(is_in(pattern, text) for text in texts))
+        return self.passes(name, lambda pattern: any(regex_search(pattern, text) for text in texts))
 
     def has_labels(self, labels: Mapping[str, str] | None) -> bool:
         """Whether ``labels`` has all of the filter ``label``, and not all of ``label!``."""
@@ -68,7 +68,7 @@ class Filters:
         return min(map(parse_time, self.get("until")), default=1 << 63)
 
 
-def is_in(pattern: str, text: str) -> bool:
+def regex_search(pattern: str, text: str) -> bool:
     """Pure: whether a regular expression matches in ``text``. An invalid expression must equal ``text``."""
     if re.fullmatch(r"[\w/-]*", pattern):
         return pattern in text

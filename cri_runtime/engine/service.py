@@ -14,7 +14,7 @@ from pathlib import Path
 
 from aiohttp import web
 
-from cri_runtime.engine.api.app import application, refusing
+from cri_runtime.engine.api.app import application, unavailable_application
 from cri_runtime.engine.engine import Engine
 from cri_runtime.engine.runtime import Runtime
 from cri_runtime.engine.stored import UnsupportedVersion
@@ -23,7 +23,7 @@ from knarr.rpc.calls import CallFailed
 
 log = logging.getLogger(__name__)
 
-LOOK_S = 1.0
+POLL_S = 1.0
 
 
 async def serve(
@@ -55,7 +55,7 @@ async def serve(
         requests, used_at = 0, time.monotonic()
         while not watching.done() and time.monotonic() - used_at < idle_s:
             _drain_activations()
-            await asyncio.wait([watching], timeout=min(LOOK_S, idle_s))
+            await asyncio.wait([watching], timeout=min(POLL_S, idle_s))
             if server.connections or server.requests_count != requests or engine.is_needed:
                 requests, used_at = server.requests_count, time.monotonic()
         log.info("exiting", extra={"cause": watching.result() if watching.done() else "the engine is idle"})
@@ -87,11 +87,11 @@ async def _refuse(reason: str, sockets: list[socket.socket], tls: ssl.SSLContext
     """Report to clients why the engine cannot serve, until none is left. The next client starts a new engine."""
     log.error("cannot serve", extra={"cause": reason})
     async with AsyncExitStack() as stack:
-        server, requests = await _listen(stack, refusing(reason), sockets, tls), -1
+        server, requests = await _listen(stack, unavailable_application(reason), sockets, tls), -1
         while server.connections or server.requests_count != requests:
             requests = server.requests_count
             _drain_activations()
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(POLL_S)
 
 
 def _drain_activations() -> None:

@@ -28,7 +28,7 @@ class Pointer:
     shape: Any
 
 
-class Words:
+class StringOrList:
     """A list of strings, or one string that stands for a list of one."""
 
 
@@ -46,7 +46,7 @@ def conform(value: Any, schema: Any, path: str = "the body") -> Any:
         return {name: conform(values.get(name.lower()), inner, name) for name, inner in fields}
     if value is None:
         return schema() if schema in (str, int, bool) else None
-    if schema is Words:
+    if schema is StringOrList:
         return conform([value] if isinstance(value, str) else value, [str], path)
     if isinstance(schema, list):
         return [conform(item, schema[0], path) for item in _require_type(value, list, path)]

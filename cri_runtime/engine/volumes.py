@@ -23,13 +23,13 @@ from cri_runtime.engine.containers.record import Container
 from cri_runtime.engine.errors import BadRequest, Conflict, EngineError, NotFound
 from cri_runtime.engine.events import Events
 from cri_runtime.engine.filters import Filters
-from cri_runtime.finishing import to_its_end
+from cri_runtime.finishing import shielded
 from knarr.files import make_directory, replace_file, sync_directory
 from knarr.linux import constants as linux
 from knarr.linux.mount import mount, umount2
 from knarr.linux.trees import disk_usage, remove_tree
 
-DATA, ABOUT = "_data", "volume.json"
+DATA, METADATA_FILE = "_data", "volume.json"
 ANONYMOUS = "com.docker.volume.anonymous"
 """Docker's label of anonymous volumes, whose names are random."""
 _NAME = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]{0,254}")  # Docker requires two characters; here one is enough
@@ -112,7 +112,7 @@ class Volumes:
             raise NotFound(f"get {name}: no such volume")
         directory = self._directory / name
         try:
-            metadata = stored.read(directory / ABOUT)
+            metadata = stored.read(directory / METADATA_FILE)
         except FileNotFoundError:
             metadata = {}
         except (OSError, *stored.DAMAGED):
@@ -143,7 +143,7 @@ class Volumes:
             make_directory(self._directory, 0o700)
             make_directory(directory, 0o701)
             metadata = stored.encode({"labels": labels, "options": options})
-            replace_file(directory / ABOUT, metadata, 0o600)  # may contain a password
+            replace_file(directory / METADATA_FILE, metadata, 0o600)  # may contain a password
             make_directory(directory / DATA)
             self._publish("create", name)
         return self.get(name)
@@ -195,7 +195,7 @@ class Volumes:
         renamed = volume.data.parent.rename(self._directory / f"{_REMOVED}{secrets.token_hex(8)}")
         self._mounting.pop(name, None)
         self._publish("destroy", name)
-        await to_its_end(asyncio.to_thread(_remove_renamed, renamed))
+        await shielded(asyncio.to_thread(_remove_renamed, renamed))
 
     async def prune(self, filters: Filters, with_named: bool) -> tuple[list[str], int]:
         """Remove unused anonymous volumes, or all unused volumes. Return their names and the bytes freed.
@@ -221,7 +221,7 @@ class Volumes:
 def _is_half_created(directory: Path) -> bool:
     """Whether a directory contains only a volume's record or its temporary file."""
     is_volume = _NAME.fullmatch(directory.name) and directory.is_dir()
-    return bool(is_volume) and all(path.stem == Path(ABOUT).stem for path in directory.iterdir())
+    return bool(is_volume) and all(path.stem == Path(METADATA_FILE).stem for path in directory.iterdir())
 
 
 def _remove_renamed(directory: Path) -> None:

@@ -16,7 +16,7 @@ RETRIED = (408, 425, 429, 500, 502, 503, 504)
 _MESSAGE_CHARACTERS_MAX = 300
 
 
-def refusal(
+def error_from_response(
     status: int, body: bytes, what: str, registry: str, location: str, username: str = "", wait_s: float | None = None
 ) -> RegistryError:
     """The exception for an error response.
@@ -57,10 +57,10 @@ def refusal(
 
 
 def _after(wait_s: float | None) -> str:
-    return "" if wait_s is None else f", in {duration(wait_s)}"
+    return "" if wait_s is None else f", in {format_duration(wait_s)}"
 
 
-def duration(seconds: float) -> str:
+def format_duration(seconds: float) -> str:
     """Format a duration in a readable unit: ``90 s``, ``5 min``, ``6 h``."""
     for unit, size in (("h", 3600), ("min", 60)):
         if seconds >= 2 * size:

@@ -51,7 +51,7 @@ _ENTRIES_MAX = 100_000
 
 
 @dataclass(frozen=True)
-class _Named:
+class _SaveEntry:
     """An image or artifact to save, with the names to save it under (full, with tag)."""
 
     manifest: Descriptor
@@ -61,13 +61,13 @@ class _Named:
     names: tuple[str, ...] = ()
 
 
-def choose(store: ImageStore, references: Sequence[str], referrers: bool = False) -> list[_Named]:
+def select_for_save(store: ImageStore, references: Sequence[str], referrers: bool = False) -> list[_SaveEntry]:
     """Find what to save for these references. Raises as ``store.get``.
 
     An image chosen by name is saved under that name only; one chosen by id is saved without a name.
     ``referrers``: include the images' referrers, recursively.
     """
-    chosen: dict[Digest, _Named] = {}
+    chosen: dict[Digest, _SaveEntry] = {}
     for reference in references:
         artifact = store.maybe_artifact(reference)
         item = _artifact(store, artifact.manifest) if artifact else _image(store.get(reference))
@@ -84,13 +84,13 @@ def choose(store: ImageStore, references: Sequence[str], referrers: bool = False
     return [*chosen.values()]
 
 
-def _image(image: Image) -> _Named:
+def _image(image: Image) -> _SaveEntry:
     digests = (image.manifest.digest, image.id, *(layer.descriptor.digest for layer in image.layers))
-    return _Named(image.manifest, image, frozenset(digests))
+    return _SaveEntry(image.manifest, image, frozenset(digests))
 
 
-def _artifact(store: ImageStore, manifest: Descriptor) -> _Named:
-    return _Named(manifest, None, frozenset(content_of(store.blobs, manifest).digests))
+def _artifact(store: ImageStore, manifest: Descriptor) -> _SaveEntry:
+    return _SaveEntry(manifest, None, frozenset(content_of(store.blobs, manifest).digests))
 
 
 def _resolves_to(reference: str, name: str) -> bool:
@@ -100,7 +100,7 @@ def _resolves_to(reference: str, name: str) -> bool:
         return False
 
 
-def save(store: ImageStore, images: Sequence[_Named], docker: bool) -> Iterator[bytes]:
+def save(store: ImageStore, images: Sequence[_SaveEntry], docker: bool) -> Iterator[bytes]:
     """Stream the archive in chunks. The same images produce the same bytes. Raises OSError."""
     yield from _file("oci-layout", _LAYOUT)
     yield from _file("index.json", _index(images))
@@ -113,7 +113,7 @@ def save(store: ImageStore, images: Sequence[_Named], docker: bool) -> Iterator[
     yield b"\0" * tarfile.BLOCKSIZE * 2
 
 
-def _index(images: Sequence[_Named]) -> bytes:
+def _index(images: Sequence[_SaveEntry]) -> bytes:
     entries: list[dict[str, Any]] = []
     for named in images:
         descriptor = named.manifest.to_json()
@@ -125,7 +125,7 @@ def _index(images: Sequence[_Named]) -> bytes:
     return dump({"schemaVersion": 2, "mediaType": OCI_INDEX, "manifests": entries})
 
 
-def _docker_manifest(images: Sequence[_Named]) -> bytes:
+def _docker_manifest(images: Sequence[_SaveEntry]) -> bytes:
     entries = [
         {
             "Config": _path(named.image.id),
@@ -310,7 +310,7 @@ def _docker_images(store: ImageStore, files: _Files, body: Any) -> Iterator[_Nam
             raise InvalidArchive("the archive's manifest.json has an entry that is not an object")
         config = _member(store, files, entry.get("Config"), OCI_CONFIG)
         layers = [_member(store, files, path, OCI_LAYER) for path in list_in(entry, "Layers")]
-        manifest = Manifest(OCI_MANIFEST, config, tuple(_typed(store, layer) for layer in layers))
+        manifest = Manifest(OCI_MANIFEST, config, tuple(_with_compression_suffix(store, layer) for layer in layers))
         data = manifest.to_bytes()
         digest = store.blobs.put(data)
         names = [str(normalize(str(tag))) for tag in list_in(entry, "RepoTags")]
@@ -324,7 +324,7 @@ def _member(store: ImageStore, files: _Files, path: Any, media_type: str) -> Des
     return Descriptor(media_type, digest, store.blobs.size(digest))
 
 
-def _typed(store: ImageStore, layer: Descriptor) -> Descriptor:
+def _with_compression_suffix(store: ImageStore, layer: Descriptor) -> Descriptor:
     with store.blobs.open(layer.digest) as file:
         magic = file.read(4)
     suffix = "+gzip" if magic.startswith(b"\x1f\x8b") else "+zstd" if magic == b"\x28\xb5\x2f\xfd" else ""

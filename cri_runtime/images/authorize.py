@@ -14,7 +14,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 from urllib.parse import urlencode, urlsplit
 
-from cri_runtime.images.answers import refusal, retry_after_s
+from cri_runtime.images.answers import error_from_response, retry_after_s
 from cri_runtime.images.bodies import read_bounded
 from cri_runtime.images.challenges import Challenge, scopes
 from cri_runtime.images.errors import RegistryError
@@ -81,7 +81,7 @@ async def _fetch_token(
             status, body, wait_s = await _post(session, endpoint, realm, fields, token_scopes, grant)
     if status != 200:
         location = "/".join(filter(None, (endpoint.registry, repository)))
-        raise refusal(status, body, "a token", host, location, auth.username, wait_s)
+        raise error_from_response(status, body, "a token", host, location, auth.username, wait_s)
     document = _object(body)
     token = document.get("token") or document.get("access_token")
     if not isinstance(token, str):

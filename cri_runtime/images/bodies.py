@@ -15,7 +15,7 @@ from cri_runtime.images.errors import ContentMismatch, InvalidManifest
 if TYPE_CHECKING:
     import aiohttp
 
-AS_IT_IS = {"Accept-Encoding": "identity"}
+IDENTITY_ENCODING = {"Accept-Encoding": "identity"}
 _PIECE_BYTES = 1 << 18
 _GZIP, _ZLIB, _RAW = 16 + zlib.MAX_WBITS, zlib.MAX_WBITS, -zlib.MAX_WBITS
 
@@ -41,7 +41,7 @@ async def chunks(
     """
     sent = _receive(response.content, chunk_bytes)
     encoding = encoding_of(response, size)
-    async for data in unwrapped(sent, encoding) if encoding else sent:
+    async for data in decompress(sent, encoding) if encoding else sent:
         yield data
 
 
@@ -60,7 +60,7 @@ async def _receive(content: aiohttp.StreamReader, chunk_bytes: int) -> AsyncIter
         raise
 
 
-async def unwrapped(sent: AsyncIterable[bytes], encoding: str) -> AsyncIterator[bytes]:
+async def decompress(sent: AsyncIterable[bytes], encoding: str) -> AsyncIterator[bytes]:
     """Decompress a body. Raises ContentMismatch for broken data or an unknown encoding."""
     if encoding not in ("gzip", "x-gzip", "deflate"):
         raise ContentMismatch(f'the response has the encoding "{encoding}", although identity was requested')

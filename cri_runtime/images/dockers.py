@@ -12,7 +12,7 @@ if TYPE_CHECKING:
     from protos.knarr.images_pb2 import Image, InspectResponse
 
 
-async def matching(
+async def filter_images(
     images: Sequence["Image"],
     filters: Mapping[str, Sequence[str]],
     find: Callable[[str], Awaitable["Image"]],

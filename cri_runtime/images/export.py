@@ -9,7 +9,7 @@ from pathlib import Path
 
 from cri_runtime.images.layer import CHUNK_BYTES, directory_entry, file_entry, symlink_entry
 from cri_runtime.images.tree import Rel, Stack, StackEntry, Tree
-from cri_runtime.images.xattrs import kept_xattrs
+from cri_runtime.images.xattrs import read_xattrs
 
 _SPECIAL = {stat.S_IFIFO: tarfile.FIFOTYPE, stat.S_IFCHR: tarfile.CHRTYPE, stat.S_IFBLK: tarfile.BLKTYPE}
 
@@ -62,7 +62,7 @@ def _entry(stack: Stack, rel: Rel, entry: StackEntry, links: dict[tuple[int, int
 def _content(rel: Rel, source: StackEntry, common: tuple[int, int, int, int]) -> Iterator[bytes]:
     with open(source.tree.open(rel), "rb") as file:  # noqa: PTH123 (a descriptor)
         entry = file_entry("/".join(rel), source.st.st_size, *common)
-        entry.pax_headers = kept_xattrs(file.fileno())
+        entry.pax_headers = read_xattrs(file.fileno())
         yield entry.tobuf(tarfile.PAX_FORMAT)
         while chunk := file.read(CHUNK_BYTES):
             yield chunk

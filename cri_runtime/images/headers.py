@@ -17,7 +17,7 @@ from dataclasses import dataclass, field
 from cri_runtime.images.entry import BoundedTarInfo, mtime_ns_of, ns_of
 from cri_runtime.images.errors import UnsafeLayer
 from cri_runtime.images.layer import LayerReader
-from cri_runtime.images.xattrs import KEPT_XATTRS
+from cri_runtime.images.xattrs import XATTR_PREFIX
 
 _BLOCK = tarfile.BLOCKSIZE
 _PAX_BYTES_MAX = 8 << 10
@@ -58,7 +58,7 @@ def headers(layer: LayerReader) -> Iterator[tuple[Header, tarfile.TarFile]]:
         return
     try:
         with tarfile.open(fileobj=layer, mode="r:", tarinfo=BoundedTarInfo) as tar:  # reads the first header
-            header = _by_tarfile(tar)
+            header = _read_with_tarfile(tar)
             while header is not None:
                 end = tar.offset
                 content_end = end if header.sparse else layer.tell() + header.size
@@ -76,10 +76,10 @@ def _next(layer: LayerReader, tar: tarfile.TarFile) -> Header | None:
     """Read the entry at the position of ``layer``, and set ``tar.offset`` to the next one. None at the end."""
     block = layer.peek(_BLOCK)
     if not tar.pax_headers:  # these are global headers, which apply to every entry: tarfile merges them
-        header = _plain(layer, tar, block)
+        header = _read_fast(layer, tar, block)
         if header is not None:
             return header
-    offset, header = layer.tell(), _by_tarfile(tar)
+    offset, header = layer.tell(), _read_with_tarfile(tar)
     if header is None and any(block):
         raise UnsafeLayer(f"the layer is not a valid tar stream: expected an entry or the end marker at byte {offset}")
     return header
@@ -88,13 +88,13 @@ def _next(layer: LayerReader, tar: tarfile.TarFile) -> Header | None:
 # --- by tarfile
 
 
-def _by_tarfile(tar: tarfile.TarFile) -> Header | None:
+def _read_with_tarfile(tar: tarfile.TarFile) -> Header | None:
     info = tar.next()
     tar.members.clear()  # type: ignore[attr-defined]  # it would keep every entry in memory
-    return None if info is None else _of(info)
+    return None if info is None else _from_tarinfo(info)
 
 
-def _of(info: tarfile.TarInfo) -> Header:
+def _from_tarinfo(info: tarfile.TarInfo) -> Header:
     return Header(
         info.name,
         tarfile.REGTYPE if info.isreg() else info.type,
@@ -106,9 +106,9 @@ def _of(info: tarfile.TarInfo) -> Header:
         info.linkname,
         (info.devmajor, info.devminor) if info.ischr() or info.isblk() else (0, 0),
         {
-            key.removeprefix(KEPT_XATTRS): value.encode("utf-8", "surrogateescape")
+            key.removeprefix(XATTR_PREFIX): value.encode("utf-8", "surrogateescape")
             for key, value in info.pax_headers.items()
-            if key.startswith(KEPT_XATTRS)
+            if key.startswith(XATTR_PREFIX)
         },
         info if info.issparse() else None,
     )
@@ -117,7 +117,7 @@ def _of(info: tarfile.TarInfo) -> Header:
 # --- by the fast parser
 
 
-def _plain(layer: LayerReader, tar: tarfile.TarFile, block: bytes) -> Header | None:
+def _read_fast(layer: LayerReader, tar: tarfile.TarFile, block: bytes) -> Header | None:
     """Read an entry of the usual form; None leaves it to tarfile."""
     try:
         if block[156:157] != tarfile.XHDTYPE:
@@ -185,8 +185,8 @@ def _apply(header: Header, key: str, raw: bytes) -> bool:
         header.linkname = raw.decode("utf-8", "surrogateescape")
     elif key in ("size", "uid", "gid"):
         setattr(header, key, _number(raw))
-    elif key.startswith(KEPT_XATTRS):
-        header.xattrs[key.removeprefix(KEPT_XATTRS)] = raw
+    elif key.startswith(XATTR_PREFIX):
+        header.xattrs[key.removeprefix(XATTR_PREFIX)] = raw
     else:
         return key in _IGNORED
     return bool(raw)  # an empty value cancels that of a global header

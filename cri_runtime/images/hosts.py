@@ -26,7 +26,7 @@ from typing import Any
 from urllib.parse import unquote, urlsplit, urlunsplit
 
 from cri_runtime.images.certs import SYSTEM_DIRECTORIES, Directory, Host, read_directories
-from cri_runtime.images.trust import NOT_THERE, RegistriesFileError, Trust, stamp
+from cri_runtime.images.trust import MISSING_STAMP, RegistriesFileError, Trust, stamp
 from knarr.proxies import is_loopback
 from knarr.text import decode_text, reason
 
@@ -245,7 +245,7 @@ class _File(Mapping[str, Settings]):
 
     def _now(self) -> Mapping[str, Settings]:
         current_stamp = stamp(self._path)
-        if current_stamp not in (self._stamp, NOT_THERE):
+        if current_stamp not in (self._stamp, MISSING_STAMP):
             self._tables, self._stamp = _read(self._path), current_stamp
         return self._tables
 

@@ -12,7 +12,7 @@ from typing import Any
 
 from cri_runtime.images.digest import Digest
 from cri_runtime.images.errors import InvalidDigest, InvalidManifest
-from cri_runtime.images.variants import machine_level, runs
+from cri_runtime.images.variants import compatible_variants, host_cpu_level
 
 OCI_INDEX = "application/vnd.oci.image.index.v1+json"
 OCI_MANIFEST = "application/vnd.oci.image.manifest.v1+json"
@@ -54,7 +54,7 @@ class Platform:
     def fits(self, target: "Platform") -> bool:
         """Whether a program for this platform runs on ``target``. Without a variant it runs on all variants."""
         return (self.os, self.architecture) == (target.os, target.architecture) and (
-            not self.variant or self.variant in runs(target.architecture, target.variant)
+            not self.variant or self.variant in compatible_variants(target.architecture, target.variant)
         )
 
     @classmethod
@@ -157,7 +157,7 @@ class Index:
         entries = self.images
         best = _best(entries, target)
         if best is None and target == Platform("linux", "amd64") and Platform.host() == target:
-            best = _best(entries, replace(target, variant=machine_level()))
+            best = _best(entries, replace(target, variant=host_cpu_level()))
         if best is None:  # old tools write entries without a platform: only the image config has it
             best = next((entry for entry in entries if entry.platform is None), None)
         if best is not None:
@@ -168,7 +168,7 @@ class Index:
 
 def _best(entries: Sequence[Descriptor], target: Platform) -> Descriptor | None:
     """The entry with the best variant that runs on ``target``; the first one if several are equal."""
-    order = (*runs(target.architecture, target.variant), "")
+    order = (*compatible_variants(target.architecture, target.variant), "")
     fitting = [(order.index(e.platform.variant), e) for e in entries if e.platform and e.platform.fits(target)]
     return min(fitting, key=lambda row: row[0])[1] if fitting else None
 
@@ -374,17 +374,17 @@ def parse_config(data: bytes) -> ImageConfig:
         created=str(body.get("created") or EPOCH),
         author=str(body.get("author") or ""),
         user=_user(run),
-        env=_words(run, "Env") or (),
-        entrypoint=_words(run, "Entrypoint"),
-        cmd=_words(run, "Cmd"),
+        env=_string_list(run, "Env") or (),
+        entrypoint=_string_list(run, "Entrypoint"),
+        cmd=_string_list(run, "Cmd"),
         working_dir=str(run.get("WorkingDir") or ""),
         stop_signal=str(run.get("StopSignal") or ""),
         volumes=tuple(sorted(object_in(run, "Volumes"))),
         exposed_ports=tuple(sorted(object_in(run, "ExposedPorts"))),
         labels=_strings(run.get("Labels")),
-        shell=_words(run, "Shell"),
+        shell=_string_list(run, "Shell"),
         healthcheck=run.get("Healthcheck") if isinstance(run.get("Healthcheck"), dict) else None,
-        on_build=_words(run, "OnBuild") or (),
+        on_build=_string_list(run, "OnBuild") or (),
         diff_ids=diff_ids,
         history=tuple(_history_entry(e) for e in list_in(body, "history") if isinstance(e, dict)),
         extra={k: v for k, v in body.items() if k not in _KNOWN},
@@ -436,7 +436,7 @@ def _user(run: dict[str, Any]) -> str:
     return user
 
 
-def _words(run: dict[str, Any], key: str) -> tuple[str, ...] | None:
+def _string_list(run: dict[str, Any], key: str) -> tuple[str, ...] | None:
     value = run.get(key)
     if value is None:
         return None

@@ -43,7 +43,7 @@ from cri_runtime.images.reference import Reference, normalize
 from cri_runtime.images.referrers import list_referrers
 from cri_runtime.images.remote import ATTEMPTS, Remote, Retries, Session, read_bounded
 from cri_runtime.images.store import Hold, ImageStore
-from cri_runtime.images.transfer import Progress, Report, silent
+from cri_runtime.images.transfer import Progress, Report, ignore_progress
 
 _Result = TypeVar("_Done")
 _ACCEPT = ", ".join((*INDEXES, *MANIFESTS))
@@ -83,7 +83,7 @@ class Puller:
         name: str,
         platform: Platform | None = None,
         auth: Auth | None = None,
-        report: Report = silent,
+        report: Report = ignore_progress,
         all_platforms: bool = False,
         referrers: bool = False,
     ) -> Image:
@@ -109,7 +109,7 @@ class Puller:
             return await self._first(reference, auth, pull_from, report)
 
     async def pull_base(
-        self, name: str, platform: Platform | None = None, auth: Auth | None = None, report: Report = silent
+        self, name: str, platform: Platform | None = None, auth: Auth | None = None, report: Report = ignore_progress
     ) -> Image:
         """Like :meth:`pull`, for the base image of a build.
 
@@ -137,7 +137,7 @@ class Puller:
         name: str,
         platform: Platform | None = None,
         auth: Auth | None = None,
-        report: Report = silent,
+        report: Report = ignore_progress,
         all_platforms: bool = False,
         referrers: bool = False,
     ) -> Image | Artifact:
@@ -195,7 +195,7 @@ class Puller:
             return [d for subject in subjects for d in await list_referrers(resolved.remote, subject, artifact_type)]
 
         async with self._store.holding() as hold:
-            return await self._first(reference, auth, list_at, silent)
+            return await self._first(reference, auth, list_at, ignore_progress)
 
     async def resolve(self, name: str, auth: Auth | None = None) -> tuple[Descriptor, list[Platform]]:
         """The manifest or index that a name has in the registry, and its platforms. Raises as :meth:`pull`."""
@@ -209,15 +209,15 @@ class Puller:
             if document.artifact_type:
                 return target, []
             await hold([document.config.digest])
-            await self.blob(remote, document.config, silent)
+            await self.blob(remote, document.config, ignore_progress)
             return target, [parse_config(self._store.blobs.read(document.config.digest)).platform]
 
         async with self._store.holding() as hold:
-            return await self._first(reference, auth, resolve_at, silent)
+            return await self._first(reference, auth, resolve_at, ignore_progress)
 
     async def tags(self, name: str, auth: Auth | None = None) -> list[str]:
         """The tags of a repository in its registry. Raises as :meth:`pull`."""
-        return await self._first(normalize(name), auth, Remote.tags, silent)
+        return await self._first(normalize(name), auth, Remote.tags, ignore_progress)
 
     async def _fetch_referrers(self, resolved: _Resolved, hold: Hold, report: Report) -> None:
         """Download the referrers of the image and of its index, recursively and level by level."""
@@ -315,7 +315,7 @@ class Puller:
             if not isinstance(document, Manifest) or document.artifact_type:
                 continue
             await hold([document.config.digest])
-            await self.blob(remote, document.config, silent)
+            await self.blob(remote, document.config, ignore_progress)
             config = parse_config(await asyncio.to_thread(self._store.blobs.read, document.config.digest))
             if config.platform.fits(platform):
                 return entry
@@ -343,7 +343,7 @@ class Puller:
         """Download the config and layers. Unpack each layer once it has arrived and its parent has begun to unpack."""
         slots = asyncio.Semaphore(_PARALLEL)
         document = resolved.document
-        await self.blob(resolved.remote, document.config, silent)
+        await self.blob(resolved.remote, document.config, ignore_progress)
         config = parse_config(await asyncio.to_thread(self._store.blobs.read, document.config.digest))
         chain = chain_ids(config.diff_ids)
         arrived, begun, done = ([asyncio.Event() for _ in document.layers] for _ in range(3))

@@ -14,10 +14,10 @@ from cri_runtime.images.gather import gather
 from cri_runtime.images.hosts import Auth, Registries
 from cri_runtime.images.manifest import Descriptor, parse_document
 from cri_runtime.images.reference import Reference, normalize, parse
-from cri_runtime.images.referrers import note_referrer
+from cri_runtime.images.referrers import add_to_referrers_tag
 from cri_runtime.images.remote import Remote, Session, backoff_s
 from cri_runtime.images.store import ImageStore, artifact_type_of
-from cri_runtime.images.transfer import Progress, Report, silent
+from cri_runtime.images.transfer import Progress, Report, ignore_progress
 
 if TYPE_CHECKING:
     import aiohttp
@@ -44,7 +44,7 @@ class Pusher:
         source: str,
         target: str = "",
         auth: Auth | None = None,
-        report: Report = silent,
+        report: Report = ignore_progress,
         referrers: bool = False,
     ) -> Digest:
         """Push an image or artifact under ``target``, or under its own name. Return its digest in the registry.
@@ -279,7 +279,7 @@ class Pusher:
         parsed = parse_document(data, document.media_type)
         if parsed.subject and not knows_subject:  # a registry without the referrers API
             described = replace(document, artifact_type=artifact_type_of(parsed), annotations=parsed.annotations)
-            await note_referrer(remote, parsed.subject.digest, described, _PUSH)
+            await add_to_referrers_tag(remote, parsed.subject.digest, described, _PUSH)
 
 
 _PUSH = "pull,push"

@@ -18,7 +18,7 @@ _NO_API = (400, 404, 405, 406, 501)
 """How registries without the API respond. The specification says 404."""
 
 
-def stand_in_tag(subject: Digest) -> str:
+def referrers_tag(subject: Digest) -> str:
     """The tag of the referrers tag schema."""
     return f"{subject.algorithm[:32]}-{subject.hex[:_TAG_CHARACTERS]}"
 
@@ -47,7 +47,7 @@ async def _by_tag(remote: Remote, subject: Digest) -> list[Descriptor]:
     headers = {"Accept": OCI_INDEX}
     try:
         async with remote.request(
-            "GET", remote.url(f"manifests/{stand_in_tag(subject)}"), subject, headers=headers
+            "GET", remote.url(f"manifests/{referrers_tag(subject)}"), subject, headers=headers
         ) as response:
             return _entries(await read_bounded(response, MANIFEST_BYTES_MAX))
     except NotInRegistry:
@@ -61,7 +61,7 @@ def _entries(data: bytes) -> list[Descriptor]:
     return [*document.manifests]
 
 
-async def note_referrer(remote: Remote, subject: Digest, referrer: Descriptor, actions: str) -> None:
+async def add_to_referrers_tag(remote: Remote, subject: Digest, referrer: Descriptor, actions: str) -> None:
     """Add a pushed referrer to the index of the referrers tag schema. Raises RegistryError."""
     known = [entry for entry in await _by_tag(remote, subject) if entry.digest != referrer.digest]
     entries = [entry.to_json() for entry in [*known, referrer]]
@@ -70,7 +70,7 @@ async def note_referrer(remote: Remote, subject: Digest, referrer: Descriptor, a
         raise RegistryError(remote.host, f"{subject} has more referrers than registry {remote.host} can list")
     async with remote.request(
         "PUT",
-        remote.url(f"manifests/{stand_in_tag(subject)}"),
+        remote.url(f"manifests/{referrers_tag(subject)}"),
         subject,
         actions=actions,
         headers={"Content-Type": OCI_INDEX},

@@ -14,7 +14,7 @@ from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING, Any
 from urllib.parse import quote, urlsplit
 
-from cri_runtime.images.answers import duration, refusal, retry_after_s
+from cri_runtime.images.answers import error_from_response, format_duration, retry_after_s
 from cri_runtime.images.authorize import authorization
 from cri_runtime.images.bodies import chunks, read_bounded
 from cri_runtime.images.challenges import parse_challenges
@@ -189,7 +189,7 @@ class Remote:
     async def wait(self, wait_s: float, reason: str) -> None:
         """Sleep before another attempt. A long wait is reported as "registry HOST ``reason``"."""
         if self._on_wait is not None and wait_s >= _REPORTED_WAIT_S_MIN:
-            self._on_wait(f"registry {self.host} {reason}: trying again in {duration(wait_s)}")
+            self._on_wait(f"registry {self.host} {reason}: trying again in {format_duration(wait_s)}")
         await asyncio.sleep(wait_s)
 
     async def _detect_scheme(self) -> None:
@@ -207,7 +207,7 @@ class Remote:
                 async with asyncio.timeout(_PROBE_TIMEOUT_S):
                     async with await self._session.send("GET", url, tls=self.endpoint.tls_to, follow=False) as response:
                         # Go's servers, nginx and others respond like this to plain HTTP on a TLS port.
-                        if scheme == "http" and response.status == 400 and b"HTTPS" in await _head(response):
+                        if scheme == "http" and response.status == 400 and b"HTTPS" in await _read_error_body(response):
                             continue
             except (TimeoutError, aiohttp.ClientError, OSError, ImageError):
                 continue
@@ -278,9 +278,9 @@ class Remote:
             return response
         challenges = parse_challenges(response.headers.getall("Www-Authenticate", []))
         response.close() if data is not None else response.release()
-        self._session.keep_token(key, None)
+        self._session.cache_token(key, None)
         header = await authorization(self._session, self.endpoint, challenges, self.repository, actions, sources)
-        self._session.keep_token(key, header)
+        self._session.cache_token(key, header)
         return await self._send(method, url, header, headers, data)
 
     async def _send(
@@ -319,7 +319,9 @@ class Remote:
         """Convert a response to the error to raise."""
         location = "/".join(filter(None, (self.endpoint.registry, self.repository)))
         username = self.endpoint.auth.username or ("<token>" if self.endpoint.auth else "")
-        return refusal(response.status, await _head(response), what, self.host, location, username, wait_s)
+        return error_from_response(
+            response.status, await _read_error_body(response), what, self.host, location, username, wait_s
+        )
 
 
 def _port(parts: Any) -> int:
@@ -355,7 +357,7 @@ def backoff_s(attempt: int) -> float:
     return min(_BACKOFF_S * 2.0 ** min(attempt, 16), _BACKOFF_S_MAX) * random.uniform(0.5, 1)
 
 
-async def _head(response: aiohttp.ClientResponse) -> bytes:
+async def _read_error_body(response: aiohttp.ClientResponse) -> bytes:
     """The beginning of an error's body. If the connection is lost, the part that arrived."""
     import aiohttp
 

@@ -13,7 +13,7 @@ from functools import cache, cached_property
 from typing import TYPE_CHECKING, Any
 from urllib.parse import quote, urljoin, urlsplit
 
-from cri_runtime.images.bodies import AS_IT_IS
+from cri_runtime.images.bodies import IDENTITY_ENCODING
 from cri_runtime.images.errors import RegistryError
 from knarr.proxies import is_loopback, proxy_of
 
@@ -90,8 +90,8 @@ class Session:
             trust = tls(url) if callable(tls) else tls
             response = await self._direct.request(
                 method,
-                exactly(url),
-                headers={**AS_IT_IS, **((headers(url) if callable(headers) else headers) or {})},
+                verbatim_url(url),
+                headers={**IDENTITY_ENCODING, **((headers(url) if callable(headers) else headers) or {})},
                 data=data() if callable(data) else data,
                 ssl=_system_trust() if trust is True and url.startswith("https:") else trust,
                 proxy=_proxy(url),
@@ -112,7 +112,7 @@ class Session:
         """The cached bearer token for ``key``; None if there is none."""
         return self._tokens.get(key)
 
-    def keep_token(self, key: tuple[str, str, str], token: str | None) -> None:
+    def cache_token(self, key: tuple[str, str, str], token: str | None) -> None:
         """Cache a token; None removes it."""
         if token is None:
             self._tokens.pop(key, None)
@@ -132,7 +132,7 @@ def _client(**options: Any) -> aiohttp.ClientSession:
 
     return aiohttp.ClientSession(
         timeout=aiohttp.ClientTimeout(total=None, sock_connect=_CONNECT_TIMEOUT_S, sock_read=_STALL_TIMEOUT_S),
-        headers={"User-Agent": "knarr", **AS_IT_IS},
+        headers={"User-Agent": "knarr", **IDENTITY_ENCODING},
         # Some registries store sessions in cookies, and one caller must not use the session of another.
         cookie_jar=aiohttp.DummyCookieJar(),
         requote_redirect_url=False,
@@ -153,7 +153,7 @@ def _proxy(url: str) -> str | None:
     return proxy or None
 
 
-def exactly(url: str) -> URL:
+def verbatim_url(url: str) -> URL:
     """A URL object that aiohttp sends exactly as written. Only characters that a URL cannot contain are quoted."""
     from yarl import URL
 

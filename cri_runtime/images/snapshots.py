@@ -20,7 +20,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import asdict, dataclass
 from pathlib import Path
 
-from cri_runtime.finishing import to_its_end
+from cri_runtime.finishing import shielded
 from cri_runtime.images import leftovers
 from cri_runtime.images.blobs import BlobStore
 from cri_runtime.images.digest import Digest
@@ -56,7 +56,7 @@ class Snapshot:
     """The size of its regular files on disk. Unlike ``size_bytes`` it omits files that the layer itself replaces."""
 
 
-Begun = Callable[[], None]
+StartCallback = Callable[[], None]
 
 
 async def _already_unpacked() -> None:
@@ -133,7 +133,7 @@ class Snapshots:
         diff_id: Digest,
         chain: Sequence[Digest],
         below: Below = _already_unpacked,
-        begun: Begun = _do_nothing,
+        begun: StartCallback = _do_nothing,
         verify: bool = False,
     ) -> Snapshot:
         """Unpack blob ``layer`` as the top of ``chain`` (chain ids, lowest first), unless the snapshot is intact.
@@ -164,7 +164,7 @@ class Snapshots:
             return snapshot
 
     async def _unpack_with_retry(
-        self, layer: Digest, diff_id: Digest, chain: Sequence[Digest], below: Below, begun: Begun
+        self, layer: Digest, diff_id: Digest, chain: Sequence[Digest], below: Below, begun: StartCallback
     ) -> Snapshot:
         """Like :meth:`_unpack`, in a worker process. Retry once if it is killed, for example by the OOM killer."""
         async with self.workers.slots:  # held for the second try too: a layer that took it might wait for this one
@@ -183,7 +183,7 @@ class Snapshots:
         try:
             async with self.workers.one() as worker:
                 usage, actual = await worker.unpack(job, below)
-            return await to_its_end(asyncio.to_thread(self._install, scratch, layer, diff_id, actual, chain[-1], usage))
+            return await shielded(asyncio.to_thread(self._install, scratch, layer, diff_id, actual, chain[-1], usage))
         finally:
             if scratch.exists():
                 await asyncio.to_thread(_remove_trees, [scratch])

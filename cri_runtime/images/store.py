@@ -15,7 +15,7 @@ from dataclasses import replace
 from functools import reduce
 from pathlib import Path
 
-from cri_runtime.finishing import to_its_end
+from cri_runtime.finishing import shielded
 from cri_runtime.images import catalog
 from cri_runtime.images.blobs import BlobStore
 from cri_runtime.images.content import content_of
@@ -355,7 +355,7 @@ class ImageStore:
         A sweep runs to completion even if the caller is cancelled. Otherwise a task that waits for it could start to
         use files that its thread is still removing.
         """
-        return await to_its_end(self._sweep())
+        return await shielded(self._sweep())
 
     # --- internals
 
@@ -417,7 +417,7 @@ class ImageStore:
         A commit runs to completion even if the caller is cancelled. Otherwise the next commit could write at the same
         time, and the file could differ from the table in memory.
         """
-        await to_its_end(self._change(change))
+        await shielded(self._change(change))
 
     async def _change(self, change: Callable[[catalog.Table], catalog.Table]) -> None:
         async with self._writing:

@@ -40,7 +40,7 @@ class Trust:
         return _context(self, tuple(map(stamp, files)))
 
 
-NOT_THERE = (0, 0, 0)
+MISSING_STAMP = (0, 0, 0)
 
 
 def stamp(file: Path) -> tuple[int, int, int]:
@@ -48,7 +48,7 @@ def stamp(file: Path) -> tuple[int, int, int]:
     try:
         st = file.stat()
     except OSError:
-        return NOT_THERE
+        return MISSING_STAMP
     return st.st_ino, st.st_mtime_ns, st.st_size
 
 

@@ -145,7 +145,7 @@ class _Unpacker:
         if entry.type == tarfile.DIRTYPE:
             self._upper.times.keep((), entry.mtime_ns)
             self._set_attributes(self._upper.tree.fd, entry)
-            self._upper.heed(entry.mode)
+            self._upper.track_setgid(entry.mode)
 
     def _make(self, tar: tarfile.TarFile, entry: Header, rel: Rel) -> None:
         if entry.type == tarfile.DIRTYPE:
@@ -168,11 +168,11 @@ class _Unpacker:
             self._upper.mkdir(rel, entry.mode, hide=False)
             new = True
         except FileExistsError:
-            new = self._upper.make_over(rel, entry.mode)
+            new = self._upper.replace_with_directory(rel, entry.mode)
         self._upper.note(rel)
         if not new or entry.xattrs or (entry.uid, entry.gid) != self._upper.owner:
             self._set_attributes(self._upper.at(rel), entry)
-        self._upper.heed(entry.mode)
+        self._upper.track_setgid(entry.mode)
         self._upper.times.keep(rel, entry.mtime_ns)
 
     def _file(self, tar: tarfile.TarFile, entry: Header, rel: Rel) -> None:

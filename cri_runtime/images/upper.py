@@ -181,10 +181,10 @@ class Upper:
         with self.tree.directory(rel) as fd:
             os.fchown(fd, below.st.st_uid, below.st.st_gid)
             os.fchmod(fd, stat.S_IMODE(below.st.st_mode))
-        self.heed(below.st.st_mode)
+        self.track_setgid(below.st.st_mode)
         self.times.keep(rel, self._implied_ns or below.st.st_mtime_ns)
 
-    def heed(self, mode: int) -> None:
+    def track_setgid(self, mode: int) -> None:
         """Record the mode of a directory.
 
         With the set-group-ID bit, new files in it inherit its group, and new directories also the bit. So from then on
@@ -205,7 +205,7 @@ class Upper:
         self._known_directories = {()}
         self._last = _ROOT
 
-    def make_over(self, rel: Rel, mode: int) -> bool:
+    def replace_with_directory(self, rel: Rel, mode: int) -> bool:
         """Create a directory where a file exists. False if that file is a directory, which stays."""
         present = self.tree.lstat(rel)
         if present is not None and stat.S_ISDIR(present.st_mode):

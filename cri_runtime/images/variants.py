@@ -18,7 +18,7 @@ _AMD64_FEATURES = {
 }
 
 
-def runs(architecture: str, variant: str) -> tuple[str, ...]:
+def compatible_variants(architecture: str, variant: str) -> tuple[str, ...]:
     """The variants whose programs run on a CPU of ``variant``, the best first. Pure."""
     target = variant or _DEFAULT_VARIANTS.get(architecture, "")
     order = _ORDERED.get(architecture, ())
@@ -36,7 +36,7 @@ def amd64_level(features: Iterable[str]) -> str:
 
 
 @cache
-def machine_level() -> str:
+def host_cpu_level() -> str:
     """The level of this host's CPU, which must be amd64."""
     try:
         lines = Path("/proc/cpuinfo").read_text().splitlines()

@@ -34,10 +34,10 @@ def main() -> None:
     os.umask(0)
     with socket.socket(fileno=0) as channel, channel.makefile("r") as lines:
         for line in lines:
-            _send(channel, _answer(json.loads(line), channel, lines))
+            _send(channel, _run_job(json.loads(line), channel, lines))
 
 
-def _answer(job: dict[str, Any], channel: socket.socket, lines: TextIO) -> dict[str, Any]:
+def _run_job(job: dict[str, Any], channel: socket.socket, lines: TextIO) -> dict[str, Any]:
     def below() -> Sequence[Path]:
         if job["lowers"]:
             _send(channel, {"need": True})

@@ -14,7 +14,7 @@ from typing import Any
 from cri_runtime.images.digest import Digest
 from cri_runtime.images.errors import UnsafeLayer
 from cri_runtime.images.unpack import Limits, Usage
-from knarr.programs import Process, ended, start
+from knarr.programs import Process, start, wait_for_exit
 
 _COUNT_MAX = 4
 _EXIT_TIMEOUT_S = 5.0
@@ -99,7 +99,7 @@ class _Worker:
         """Kill the process. The caller removes what it was writing."""
         self._writer.close()
         self._process.kill()
-        await ended(self._process)
+        await wait_for_exit(self._process)
 
     async def unpack(self, job: Job, below: Below) -> tuple[Usage, Digest]:
         """Unpack a layer. Return its disk usage and diff ID. Raises WorkerLost, and the errors of :func:`.unpack`."""
@@ -121,10 +121,10 @@ class _Worker:
         """
         try:
             async with asyncio.timeout(_EXIT_TIMEOUT_S):
-                return await ended(self._process)
+                return await wait_for_exit(self._process)
         except TimeoutError:
             await self.end()
-            return await ended(self._process)
+            return await wait_for_exit(self._process)
 
     async def _request(self, message: dict[str, Any]) -> dict[str, Any]:
         self._writer.write(json.dumps(message).encode() + b"\n")

@@ -11,7 +11,7 @@ import logging
 from collections.abc import AsyncGenerator, Iterable
 from contextlib import suppress
 
-from cri_runtime.finishing import to_its_end
+from cri_runtime.finishing import shielded
 from cri_runtime.images.digest import Digest
 from cri_runtime.images.errors import ImageError
 from cri_runtime.images.store import ImageStore
@@ -65,7 +65,7 @@ class WorkloadImages:
             if self._names != self._stored:
                 try:
                     text = json.dumps({"version": 1, "names": self._names})
-                    await to_its_end(asyncio.to_thread(replace_file, self._path, text))
+                    await shielded(asyncio.to_thread(replace_file, self._path, text))
                     self._stored = self._names
                 except OSError as err:  # the kubelet must stay connected: on a full disk, a prune is likely to follow
                     log.warning("cannot store the images of workloads", extra={"cause": str(err)})

@@ -3,7 +3,7 @@
 import errno
 import os
 
-KEPT_XATTRS = "SCHILY.xattr."
+XATTR_PREFIX = "SCHILY.xattr."
 """The prefix of extended attributes in pax headers. All tools write it."""
 
 
@@ -15,7 +15,7 @@ def xattr_allowed(name: str) -> bool:
     return name == "security.capability" or (name.startswith("user.") and not name.startswith("user.overlay."))
 
 
-def kept_xattrs(fd: int) -> dict[str, str]:
+def read_xattrs(fd: int) -> dict[str, str]:
     """The allowed extended attributes of an open file, as pax headers."""
     try:
         names = [name for name in os.listxattr(fd) if xattr_allowed(name)]
@@ -23,7 +23,7 @@ def kept_xattrs(fd: int) -> dict[str, str]:
         if err.errno != errno.ENOTSUP:
             raise
         return {}
-    return {KEPT_XATTRS + name: os.getxattr(fd, name).decode("utf-8", "surrogateescape") for name in names}
+    return {XATTR_PREFIX + name: os.getxattr(fd, name).decode("utf-8", "surrogateescape") for name in names}
 
 
 def set_xattr(fd: int, name: str, value: bytes) -> None:

@@ -16,7 +16,7 @@ _ATTRIBUTES = ("/proc/self/attr/apparmor/exec", "/proc/self/attr/exec")
 """The second belongs to the first security module that was loaded. Before Linux 5.8 it is the only one."""
 
 
-def enabled() -> bool:
+def is_enabled() -> bool:
     """Whether AppArmor is enabled in this kernel."""
     try:
         with open(_ENABLED) as file:
@@ -25,7 +25,7 @@ def enabled() -> bool:
         return False
 
 
-def loaded() -> "frozenset[str] | None":
+def loaded_profiles() -> "frozenset[str] | None":
     """The names of the loaded profiles; None if unknown because securityfs is not mounted."""
     try:
         with open(_PROFILES) as file:

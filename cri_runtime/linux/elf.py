@@ -32,7 +32,7 @@ def elf(machine: str, code: bytes) -> bytes:
     return header + load + scratch + stack + code
 
 
-def in_memory(name: str, content: bytes) -> int:
+def sealed_memfd(name: str, content: bytes) -> int:
     """Create a sealed, executable memfd with this content, and return its descriptor. Raises OSError."""
     writable = compat.memfd_create(name, compat.MFD_CLOEXEC | compat.MFD_ALLOW_SEALING)
     try:

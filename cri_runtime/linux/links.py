@@ -54,7 +54,7 @@ Prefix = IPv4Network | IPv6Network
 FAMILIES = {4: socket.AF_INET, 6: socket.AF_INET6}
 
 
-def inside(netns: int, family: int = NETLINK_ROUTE) -> Netlink:
+def netlink_in(netns: int, family: int = NETLINK_ROUTE) -> Netlink:
     """Open a netlink socket in another network namespace. Raises OSError."""
     with entered(netns):
         return Netlink(family)

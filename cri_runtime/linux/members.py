@@ -7,7 +7,7 @@ container's id in its path.
 import os
 
 
-def members() -> dict:
+def pids_by_container() -> dict:
     """The pids of each container that has processes, by the container's id."""
     namespaces: dict = {}
     for name in os.listdir("/proc"):
@@ -36,7 +36,7 @@ def _container_of(pid: int) -> str:
 def signal_all(container: str, number: int) -> None:
     """Send a signal to all processes of a container, also to those that they fork meanwhile."""
     signalled: set = set()
-    while pids := set(members().get(container, ())) - signalled:
+    while pids := set(pids_by_container().get(container, ())) - signalled:
         signalled |= pids
         for pid in pids:
             try:

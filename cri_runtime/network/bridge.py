@@ -25,7 +25,14 @@ from cri_runtime.network.errors import DeviceConflict, KernelRefused, NetworkErr
 from cri_runtime.network.hostnet import HostNamespace
 from cri_runtime.network.hostports import HostPorts, plan_host_ports, plan_listening_ports
 from cri_runtime.network.ipam import AddressPool
-from cri_runtime.network.node import WITNESS, firewall_of, forward_ipv6, forward_packets, remove_bridge, table_exists
+from cri_runtime.network.node import (
+    FORWARDING_MARKER,
+    firewall_of,
+    forward_ipv6,
+    forward_packets,
+    remove_bridge,
+    table_exists,
+)
 from cri_runtime.network.private import PrivateAddresses
 from cri_runtime.network.types import Attachment, HostNetwork, PodIdentity, PortMapping, Subnet, UserNetwork
 from knarr.linux import nft
@@ -44,7 +51,7 @@ CLUSTER_CIDRS = ("10.244.0.0/16", "10.96.0.0/16", "10.98.0.0/24")
 POOLS = ("addresses", "addresses6")
 """The directories with the records of IPv4 and IPv6 addresses."""
 
-LOOK_S = 3.0
+CHECK_INTERVAL_S = 3.0
 """How often to check the bridge and the sysctls, seconds. The kernel does not report all their changes."""
 
 GONE = frozenset({errno.ENODEV})
@@ -179,7 +186,7 @@ class BridgeNetwork:
 
     async def keep(self) -> None:
         """Repair other programs' changes to the packet filter, the bridge and forwarding. Runs until cancelled."""
-        await keep_all({self.table: self})
+        await repair_forever({self.table: self})
 
     async def repair(self) -> None:
         """Restore the bridge and forwarding. Raises NetworkError."""
@@ -226,7 +233,7 @@ class BridgeNetwork:
         self._mtu = self._mtu or firewall.uplink_mtu()
         self._adopt_bridge()
         self._write_table()
-        self._enabled_forwarding = table_exists(self._tables, WITNESS)
+        self._enabled_forwarding = table_exists(self._tables, FORWARDING_MARKER)
         self._open_firewalls()
         self._routes.request(links.delete_group(self._deleted, tolerated=GONE))
 
@@ -257,12 +264,12 @@ class BridgeNetwork:
         if not table_exists(self._tables, self.table):
             # Another program flushed the ruleset, as nftables.service does on each reload. The marker is gone too.
             if self._enabled_forwarding:
-                self._tables.request(*nft.transaction([nft.add_table(WITNESS)]))
+                self._tables.request(*nft.transaction([nft.add_table(FORWARDING_MARKER)]))
             self._write_table()
         uplink = firewall.uplink()
-        samples = [packets.of_pods(self._bridge, str(pool.network[2]), uplink) for pool in self._pools]
+        samples = [packets.pod_packets(self._bridge, str(pool.network[2]), uplink) for pool in self._pools]
         if self._host:
-            samples.append(packets.of_pods(ruleset.link_of(self._bridge), self._host.address, uplink))
+            samples.append(packets.pod_packets(ruleset.link_of(self._bridge), self._host.address, uplink))
         self._firewall.open([packet for sample in samples for packet in sample], known)
         return self._firewall.tables
 
@@ -336,7 +343,7 @@ class BridgeNetwork:
         descriptor = os.open(netns, os.O_RDONLY | os.O_CLOEXEC)
         try:
             index = self._create_veth(device_of(owner), descriptor, interface, mac_of(addresses[0]))
-            with links.inside(descriptor) as pod:
+            with links.netlink_in(descriptor) as pod:
                 return self._configure(pod, index, addresses)
         finally:
             os.close(descriptor)
@@ -452,7 +459,7 @@ class BridgeNetwork:
         return links.parse_link(kernel.request(links.get_link(device))[0])
 
 
-async def keep_all(bridges: Mapping[str, BridgeNetwork]) -> None:
+async def repair_forever(bridges: Mapping[str, BridgeNetwork]) -> None:
     """Repair other programs' changes to ``bridges``, with one watcher for all of them. Runs until cancelled.
 
     The keys are the names of their tables. The caller may add bridges at any time, and removes one before closing it.
@@ -472,7 +479,7 @@ async def keep_all(bridges: Mapping[str, BridgeNetwork]) -> None:
     async with asyncio.TaskGroup() as tasks:
         tasks.create_task(firewall.follow(bridges, check_filters), name="packet filters")
         while True:
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(CHECK_INTERVAL_S)
             for bridge in current():
                 try:
                     await bridge.repair()

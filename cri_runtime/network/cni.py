@@ -27,7 +27,7 @@ from cri_runtime.network.cni_config import (
 from cri_runtime.network.errors import ConfigInvalid, KernelRefused, NetworkError, PluginFailed
 from cri_runtime.network.types import Attachment, PodIdentity, PortMapping
 from knarr import programs
-from knarr.files import DRAFT_SUFFIX, replace_file
+from knarr.files import TEMP_SUFFIX, replace_file
 from knarr.stored import from_stored
 
 log = logging.getLogger(__name__)
@@ -80,7 +80,7 @@ class CNINetwork:
     async def setup(self) -> None:
         """Create the directory for the records."""
         self._records.mkdir(parents=True, exist_ok=True)
-        for draft in self._records.glob(f"*{DRAFT_SUFFIX}"):  # a crash between writing and renaming
+        for draft in self._records.glob(f"*{TEMP_SUFFIX}"):  # a crash between writing and renaming
             draft.unlink()
 
     async def attach(
@@ -99,7 +99,7 @@ class CNINetwork:
         async with self._lock(sandbox_id):
             record.save()
             try:
-                raise_loopback(netns)
+                bring_up_loopback(netns)
                 record.result = await self._add(config, record)
             except BaseException:
                 await asyncio.shield(self._delete(record))
@@ -256,12 +256,12 @@ def failure_of(name: str, command: str, code: int, out: bytes, stderr: bytes) ->
         return PluginFailed(name, command, code, text or f"exit code {code}")
 
 
-def raise_loopback(netns: Path) -> None:
+def bring_up_loopback(netns: Path) -> None:
     """Bring the namespace's loopback up. CNI leaves that to the runtime, not to plugins. Raises KernelRefused."""
     try:
         descriptor = os.open(netns, os.O_RDONLY | os.O_CLOEXEC)
         try:
-            with links.inside(descriptor) as pod:
+            with links.netlink_in(descriptor) as pod:
                 pod.request(links.set_link_up(links.LOOPBACK_INDEX))
         finally:
             os.close(descriptor)

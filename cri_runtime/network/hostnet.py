@@ -19,7 +19,7 @@ from ipaddress import IPv4Interface
 
 from cri_runtime.linux import links
 from cri_runtime.network import ruleset
-from cri_runtime.network.hostports import HostPort, additions
+from cri_runtime.network.hostports import HostPort, add_requests
 from cri_runtime.network.node import DEVICES, table_exists
 from cri_runtime.network.types import HostNetwork
 from knarr.linux import netns
@@ -108,7 +108,7 @@ class HostNamespace:
 
     def _write_table(self, tables: Netlink, ports: list[HostPort]) -> None:
         own = [(port.protocol, port.host_port) for port in ports if port.pod_ip == self._host.address]
-        entries, gateway = additions(self._table, ports), self._gateway.ip
+        entries, gateway = add_requests(self._table, ports), self._gateway.ip
         tables.request(*ruleset.replace_inner_table(self._table, INTERFACE, self._host, gateway, own, entries))
 
 

@@ -17,10 +17,10 @@ from cri_runtime.linux.links import Address
 from cri_runtime.network.errors import HostPortTaken, NetworkError
 from cri_runtime.network.ruleset import HOSTPORTS, HOSTPORTS_AT, ISOLATE, NODE_PORTS, table_of
 from cri_runtime.network.types import PortMapping
-from knarr.files import DRAFT_SUFFIX, replace_file
+from knarr.files import TEMP_SUFFIX, replace_file
 from knarr.linux import nft
 from knarr.linux.conntrack import UDP, forget_pod, forget_ports
-from knarr.linux.firewall.plan import OUR_TABLES
+from knarr.linux.firewall.plan import TABLE_PREFIX
 from knarr.linux.firewall.ruleset import chains
 from knarr.linux.netlink import Netlink, NetlinkError, Request
 from knarr.stored import from_stored
@@ -89,18 +89,18 @@ def plan_listening_ports(mappings: Iterable[PortMapping], node_ip: str) -> list[
     return [HostPort(protocol, port, port, "", node_ip) for protocol, port in sorted(ports) if port in NODE_PORTS]
 
 
-def additions(table: str, ports: Iterable[HostPort]) -> list[Request]:
+def add_requests(table: str, ports: Iterable[HostPort]) -> list[Request]:
     """The requests that put ``ports`` into the maps of a table."""
     return [nft.add_elements(table, port.map, {port.key: port.target}, f"map host port {port}") for port in ports]
 
 
-def mapped(kernel: Netlink, chain: str = HOSTPORTS) -> Iterator[HostPort]:
+def list_host_ports(kernel: Netlink, chain: str = HOSTPORTS) -> Iterator[HostPort]:
     """The host ports of this host, without their targets: those of all knarr tables that have ``chain``."""
     for (_, table), named in chains(kernel.request(nft.dump(nft.GETCHAIN))).items():
-        if table.startswith(OUR_TABLES) and chain in named:
+        if table.startswith(TABLE_PREFIX) and chain in named:
             with suppress(NetlinkError):  # the network was just removed
                 for name in (HOSTPORTS, HOSTPORTS_AT):
-                    for key, _ in nft.counted(kernel.request(nft.dump_elements(table, name))):
+                    for key, _ in nft.parse_counters(kernel.request(nft.dump_elements(table, name))):
                         address = str(IPv4Address(key[:4])) if name == HOSTPORTS_AT else ""
                         yield HostPort(key[-8], int.from_bytes(key[-4:-2]), 0, address, "")
 
@@ -119,7 +119,7 @@ class HostPorts:
     def load(self) -> list[Request]:
         """Read the records and return the requests that put them into empty maps."""
         self._directory.mkdir(parents=True, exist_ok=True)
-        for draft in self._directory.glob(f"*{DRAFT_SUFFIX}"):  # a crash between writing and renaming
+        for draft in self._directory.glob(f"*{TEMP_SUFFIX}"):  # a crash between writing and renaming
             draft.unlink()
         self._held = {}
         for path in list(self._directory.glob("*.json")):
@@ -127,7 +127,7 @@ class HostPorts:
                 self._held[path.stem] = [from_stored(HostPort, port) for port in json.loads(path.read_bytes())]
             except ValueError:  # truncated by a power failure, which has also stopped the sandbox
                 path.unlink()
-        return additions(self._table, self.all())
+        return add_requests(self._table, self.all())
 
     def all(self) -> list[HostPort]:
         """The host ports of all sandboxes."""
@@ -143,7 +143,7 @@ class HostPorts:
         self._write(owner, ports)
         self._held[owner] = ports
         try:
-            kernel.request(*nft.transaction(additions(self._table, ports)))
+            kernel.request(*nft.transaction(add_requests(self._table, ports)))
         except NetlinkError as err:
             self._forget(owner)
             if err.errno == errno.EEXIST:
@@ -177,7 +177,7 @@ class HostPorts:
                 raise HostPortTaken(f"host port {port} belongs to sandbox {holders[port.map, port.key][:13]}")
         # The pod networks of other clusters on this host may have the same port. Docker networks may not.
         numbers = {port.host_port for port in ports}
-        for other in mapped(kernel, ISOLATE) if self._on_machine else ():
+        for other in list_host_ports(kernel, ISOLATE) if self._on_machine else ():
             if other.host_port in numbers and any(map(other.collides, ports)):
                 raise HostPortTaken(f"host port {other} is published by a container: 'ctl container ls' shows it")
 

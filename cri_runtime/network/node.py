@@ -17,10 +17,10 @@ USER_BRIDGES = "bridges"
 """The directory in the runtime's ``--state`` with the records of the container engine's bridges."""
 FORWARDING = Path("/proc/sys/net/ipv4/ip_forward")
 DEVICES = Path("/proc/sys/net/ipv4/conf")
-WITNESS = "knarr_turned_on_forwarding"
+FORWARDING_MARKER = "knarr_turned_on_forwarding"
 """An empty nftables table. It records that forwarding was off before the first pod network of this node."""
 DEVICES_IPV6 = Path("/proc/sys/net/ipv6/conf")
-FORWARDING_IPV6, WITNESS_IPV6 = DEVICES_IPV6 / "all/forwarding", "knarr_turned_on_ipv6_forwarding"
+FORWARDING_IPV6, FORWARDING_MARKER_IPV6 = DEVICES_IPV6 / "all/forwarding", "knarr_turned_on_ipv6_forwarding"
 
 
 def table_exists(tables: Netlink, name: str) -> bool:
@@ -47,7 +47,7 @@ def forward_packets(bridge: str, tables: Netlink) -> bool:
     with _lock():
         if was_off := FORWARDING.read_text().strip() == "0":
             # Before the change, so that a crash in between loses nothing.
-            tables.request(*nft.transaction([nft.add_table(WITNESS)]))
+            tables.request(*nft.transaction([nft.add_table(FORWARDING_MARKER)]))
             FORWARDING.write_text("1")
         # route_localnet is harmless only together with the table's guard chain, which keeps pods from 127.0.0.0/8.
         for setting in (DEVICES / bridge / "forwarding", DEVICES / bridge / "route_localnet"):
@@ -60,7 +60,7 @@ def forward_ipv6(tables: Netlink) -> None:
     """Let the node route IPv6. Its devices keep accepting router advertisements, or it would lose its default route."""
     with _lock():
         if FORWARDING_IPV6.read_text().strip() == "0":
-            tables.request(*nft.transaction([nft.add_table(WITNESS_IPV6)]))
+            tables.request(*nft.transaction([nft.add_table(FORWARDING_MARKER_IPV6)]))
             for setting in DEVICES_IPV6.glob("*/accept_ra"):
                 with suppress(FileNotFoundError):  # pods and their devices can disappear at any time
                     if setting.read_text().strip() == "1" and setting.parent.name != "default":
@@ -95,7 +95,7 @@ def stop_forwarding(tables: Netlink) -> None:
     with _lock():
         if any(pod_bridges()):
             return
-        for marker, setting in ((WITNESS, FORWARDING), (WITNESS_IPV6, FORWARDING_IPV6)):
+        for marker, setting in ((FORWARDING_MARKER, FORWARDING), (FORWARDING_MARKER_IPV6, FORWARDING_IPV6)):
             if table_exists(tables, marker):
                 tables.request(*nft.transaction([nft.delete_table(marker)]))
                 setting.write_text("0")

@@ -268,7 +268,7 @@ def _shield(table: str, bridge: str, cluster: Sequence[IPv4Network]) -> list[Req
     to_private = nft.match_address("destination", PRIVATE, set_id)
     from_node = [*nft.match_device("in", CLUSTER_DEVICES), *nft.match_ipv4()]
     rules = [
-        [*nft.match_underway(), accept],
+        [*nft.match_established(), accept],
         [*nft.match_dnatted(), accept],
         *([*from_node, *_network("source", net), accept] for net in cluster),
         [nft.verdict(nft.DROP)],
@@ -289,7 +289,7 @@ def _isolate(table: str, bridge: str, cluster: Sequence[IPv4Network], user: User
     leaving = [*from_bridge, *nft.match_device("out", bridge, equal=False)]
     rules = [
         *([[*leaving, drop], [*entering, drop]] if user.is_internal else []),
-        [*nft.match_underway(), accept],
+        [*nft.match_established(), accept],
         [*nft.match_dnatted(), accept],
         [*(entering if user.has_icc else to_bridge), drop],
         *([*from_bridge, *nft.match_ipv4(), *_network("destination", net), drop] for net in cluster),
@@ -303,11 +303,11 @@ def _marks(table: str, devices: Sequence[str]) -> list[Request]:
     rules = {
         ("forwarded", nft.FORWARD): [
             *from_pods,
-            *([*match, *nft.match_underway()] for match in to_pods),
+            *([*match, *nft.match_established()] for match in to_pods),
             *([*match, *nft.match_dnatted()] for match in to_pods),
         ],
         ("sent", nft.OUTPUT): to_pods,
-        ("entered", nft.INPUT): [[*match, *nft.match_underway()] for match in from_pods],
+        ("entered", nft.INPUT): [[*match, *nft.match_established()] for match in from_pods],
     }
     return [
         request

@@ -38,7 +38,7 @@ class Adjuster:
     def apply(self, plugin: str, adjustment: nri.ContainerAdjustment) -> None:
         """Apply a plugin's adjustment to the config. Raises PluginRefused; the config is then partly changed."""
         if unknown := sorted(
-            {*_unsupported_fields(adjustment, DONE), *_unsupported_fields(adjustment.linux, DONE_LINUX)}
+            {*_unsupported_fields(adjustment, SUPPORTED), *_unsupported_fields(adjustment.linux, SUPPORTED_LINUX)}
         ):
             raise PluginRefused(
                 f"NRI plugin {plugin} adjusts {', '.join(unknown)} of the container, which is not supported"
@@ -113,15 +113,15 @@ class Adjuster:
         self.config.devices.add(container_path=path, host_path=path, permissions="rwm")
 
 
-DONE = {"annotations", "mounts", "env", "linux", "args"}
-DONE_LINUX = {"devices", "resources", "oom_score_adj"}
-DONE_RESOURCES = {"memory", "cpu", "hugepage_limits", "unified"}
+SUPPORTED = {"annotations", "mounts", "env", "linux", "args"}
+SUPPORTED_LINUX = {"devices", "resources", "oom_score_adj"}
+SUPPORTED_RESOURCES = {"memory", "cpu", "hugepage_limits", "unified"}
 
 
 def change_resources(plugin: str, resources: cri.LinuxContainerResources, requested: nri.LinuxResources) -> None:
     """Write the limits that a plugin requests into CRI's ``resources``. Raises PluginRefused."""
     unknown = {
-        *_unsupported_fields(requested, DONE_RESOURCES),
+        *_unsupported_fields(requested, SUPPORTED_RESOURCES),
         *_unsupported_fields(requested.memory, {"limit", "swap"}),
     }
     if unknown:

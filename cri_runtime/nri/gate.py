@@ -16,7 +16,7 @@ class Gate:
         self._open.set()
 
     @asynccontextmanager
-    async def making(self) -> AsyncIterator[None]:
+    async def for_creation(self) -> AsyncIterator[None]:
         """Hold the gate for a creation: no listing runs meanwhile. Releasing never waits."""
         while self._listings:
             await self._open.wait()

@@ -40,7 +40,7 @@ class Plugin:
     index: str = ""
     events: int = 0
 
-    def wants(self, event: nri.Event) -> bool:
+    def is_subscribed(self, event: nri.Event) -> bool:
         """Whether the plugin subscribed to the event."""
         return bool(self.events & 1 << (event - 1))
 

@@ -20,7 +20,7 @@ from cri_runtime.nri.plugin import PACKAGE, Plugin
 from cri_runtime.pod.errors import PluginRefused, PodError
 from cri_runtime.pod.hooks import Hooks
 from cri_runtime.pod.records import ContainerRecord, SandboxRecord
-from cri_runtime.pod.world import World
+from cri_runtime.pod.world import RuntimeState
 from knarr.release import VERSION
 from protos.cri import nri_pb2 as nri
 from protos.cri import runtime_pb2 as cri
@@ -40,7 +40,7 @@ class Plugins(Hooks):
     ``update`` changes a container's limits without asking plugins.
     """
 
-    def __init__(self, runtime: World, update: Update) -> None:
+    def __init__(self, runtime: RuntimeState, update: Update) -> None:
         self._runtime, self._update = runtime, update
         self._plugins: list[Plugin] = []
         self._connected = 0
@@ -169,7 +169,7 @@ class Plugins(Hooks):
                 log.warning("an NRI plugin rejected a past event", extra={"plugin": plugin.name, "cause": str(err)})
 
     def _subscribers(self, event: nri.Event, plugins: "list[Plugin] | None" = None) -> list[Plugin]:
-        return [plugin for plugin in (self._plugins if plugins is None else plugins) if plugin.wants(event)]
+        return [plugin for plugin in (self._plugins if plugins is None else plugins) if plugin.is_subscribed(event)]
 
     def _request_for(self, record: ContainerRecord) -> nri.LifecycleRequest:
         sandbox = self._runtime.sandboxes.get(record.sandbox_id)
@@ -180,7 +180,7 @@ class Plugins(Hooks):
 
     async def run_pod(self, record: SandboxRecord) -> None:
         """See Hooks. If a plugin rejects the pod, those that accepted it are notified that it is gone."""
-        async with self._gate.making():
+        async with self._gate.for_creation():
             request = nri.LifecycleRequest(pod=pod_of(record))
             agreed: list[Plugin] = []
             for plugin in self._subscribers(nri.RUN_POD_SANDBOX):
@@ -208,7 +208,7 @@ class Plugins(Hooks):
     async def creating(self, pod: SandboxRecord, container_id: str, config: cri.ContainerConfig) -> AsyncIterator[None]:
         """See Hooks. If the creation fails, the plugins that accepted it are notified that the container is gone."""
         agreed: list[Plugin] = []
-        async with self._gate.making():
+        async with self._gate.for_creation():
             request = nri.LifecycleRequest(pod=pod_of(pod), container=new_container(container_id, pod.id, config))
             try:
                 await self._adjust(request, config, agreed)
@@ -221,7 +221,7 @@ class Plugins(Hooks):
     async def _adjust(self, request: nri.LifecycleRequest, config: cri.ContainerConfig, agreed: list[Plugin]) -> None:
         adjuster = Adjuster(config)
         for plugin in self._subscribers(nri.CREATE_CONTAINER):
-            response = _answer(
+            response = _decode_response(
                 nri.CreateContainerResponse, await self._send_event(plugin, nri.CREATE_CONTAINER, request), plugin
             )
             agreed.append(plugin)
@@ -253,7 +253,7 @@ class Plugins(Hooks):
         for plugin in self._subscribers(nri.UPDATE_CONTAINER):
             request = self._request_for(record)
             request.linux_resources.CopyFrom(resources_of(change))
-            response = _answer(
+            response = _decode_response(
                 nri.UpdateContainerResponse, await self._send_event(plugin, nri.UPDATE_CONTAINER, request), plugin
             )
             for update in response.update:
@@ -276,7 +276,7 @@ class Plugins(Hooks):
         for plugin in self._subscribers(nri.STOP_CONTAINER):
             try:
                 payload = await self._send_event(plugin, nri.STOP_CONTAINER, request)
-                await self._apply(plugin.name, _answer(nri.UpdateContainerResponse, payload, plugin).update)
+                await self._apply(plugin.name, _decode_response(nri.UpdateContainerResponse, payload, plugin).update)
             except PluginRefused as err:
                 log.warning("an NRI plugin rejected a past event", extra={"plugin": plugin.name, "cause": str(err)})
 
@@ -322,7 +322,7 @@ def _decode_request(kind: type[Any], payload: bytes) -> Any:
         raise CallFailed(INVALID_ARGUMENT, f"not a valid {kind.__name__}: {err}") from err
 
 
-def _answer(kind: type[Any], payload: bytes, plugin: Plugin) -> Any:
+def _decode_response(kind: type[Any], payload: bytes, plugin: Plugin) -> Any:
     try:
         return kind.FromString(payload)
     except DecodeError as err:

@@ -20,20 +20,22 @@ from contextlib import suppress
 
 from cri_runtime.pod.events import Kind, Lagging
 from cri_runtime.pod.socket_activation import LISTEN_FDS
-from cri_runtime.pod.world import World
-from knarr.programs import ended, start, wait_readable
+from cri_runtime.pod.world import RuntimeState
+from knarr.programs import start, wait_for_exit, wait_readable
 
 log = logging.getLogger(__name__)
 
-PAUSE_S = 0.1
+ACTIVATION_DELAY_S = 0.1
 """Delay before the program is activated, seconds: a client that waits for the container can clean up itself."""
-AGAIN_S_MAX = 60.0
+BACKOFF_S_MAX = 60.0
 
 
-class Aftercare:
+class EngineActivator:
     """Activates the programs of all pods. ``engine``: the program that serves ``sockets``."""
 
-    def __init__(self, runtime: World, engine: tuple[str, ...] = (), sockets: Sequence[socket.socket] = ()) -> None:
+    def __init__(
+        self, runtime: RuntimeState, engine: tuple[str, ...] = (), sockets: Sequence[socket.socket] = ()
+    ) -> None:
         self._runtime = runtime
         self._programs = {engine: _Program(engine, sockets)} if sockets else {}
 
@@ -49,7 +51,7 @@ class Aftercare:
                 with suppress(Lagging):  # events were lost: activate all programs again
                     async for event in self._runtime.events.subscribe():
                         if event.kind is Kind.STOPPED and event.id != event.sandbox_id:
-                            loop.call_later(PAUSE_S, self._activate_if_needed, event.sandbox_id, tasks)
+                            loop.call_later(ACTIVATION_DELAY_S, self._activate_if_needed, event.sandbox_id, tasks)
 
     def _activate_if_needed(self, sandbox_id: str, tasks: asyncio.TaskGroup) -> None:
         """Activate a pod's program, unless the pod was stopped on request since its container exited."""
@@ -113,7 +115,7 @@ class _Program:
                     failures = 1
                 if failures > 1:
                     self._refuse_waiting()
-                    await asyncio.sleep(min(2.0 ** (failures - 2), AGAIN_S_MAX))
+                    await asyncio.sleep(min(2.0 ** (failures - 2), BACKOFF_S_MAX))
         finally:
             self._is_idle.set()
 
@@ -140,6 +142,6 @@ class _Program:
             log.warning("cannot start the engine process", extra={"cause": str(err)})
             return 1
         try:
-            return await ended(process)
+            return await wait_for_exit(process)
         finally:
             process.terminate()  # the daemon is stopping; this has no effect on a process that has exited

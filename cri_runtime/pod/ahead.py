@@ -20,15 +20,15 @@ from protos.cri import runtime_pb2 as cri
 
 log = logging.getLogger(__name__)
 
-MOST = 16
+POOL_SIZE_MAX = 16
 """The size limit of the pool. Each sandbox in it holds about 2 MiB and an address."""
 SURPLUS_S = 60.0
 """How long the pool keeps more than one sandbox after a burst of pods, seconds."""
 
-Making = asyncio.Task[Sandbox | None]
+CreationTask = asyncio.Task[Sandbox | None]
 
 
-class Ahead:
+class SandboxPool:
     """A pool of sandboxes of one kind. ``make`` gets the kind (see :func:`kind_of`) and creates one; ``unmake`` removes
     one. Both may raise PodError, NetworkError or OSError."""
 
@@ -37,7 +37,7 @@ class Ahead:
     ) -> None:
         self._make, self._unmake = make, unmake
         self._kind: cri.PodSandboxConfig | None = None
-        self._pool: deque[Making] = deque()  # Invariant: all but the last are ready
+        self._pool: deque[CreationTask] = deque()  # Invariant: all but the last are ready
         self._target_size = 1
         self._requests = 0  # pods requested since all were running
         self._surplus: asyncio.TimerHandle | None = None
@@ -66,7 +66,7 @@ class Ahead:
     def prepare(self, config: cri.PodSandboxConfig) -> None:
         """Fill the pool for more pods like this one. Called when all requested pods run."""
         if self._requests >= self._target_size:
-            self._target_size = min(self._requests, MOST)
+            self._target_size = min(self._requests, POOL_SIZE_MAX)
             self._shrink_later()
         self._requests = 0
         if not self._pool:
@@ -88,7 +88,7 @@ class Ahead:
         self._pool.append(creation)
         creation.add_done_callback(self._on_done)
 
-    def _on_done(self, creation: Making) -> None:
+    def _on_done(self, creation: CreationTask) -> None:
         if not creation.cancelled() and creation.result() is not None:
             self._create_next()
 
@@ -110,12 +110,12 @@ class Ahead:
             log.info("cannot pre-create a sandbox", extra={"cause": str(err)})
             return None
 
-    def _discard(self, creation: Making) -> None:
+    def _discard(self, creation: CreationTask) -> None:
         task = asyncio.create_task(self._remove(creation))
         self._removals.add(task)
         task.add_done_callback(self._removals.discard)
 
-    async def _remove(self, creation: Making) -> None:
+    async def _remove(self, creation: CreationTask) -> None:
         sandbox = await creation
         if sandbox is None:
             return
@@ -143,7 +143,7 @@ def kind_of(config: cri.PodSandboxConfig) -> cri.PodSandboxConfig | None:
     use one, because they need another network than the pod network, or other special namespaces."""
     options = config.linux.security_context.namespace_options
     is_special = any(name in config.annotations for name in (extensions.UTS, extensions.IPC, extensions.SHM_SIZE))
-    if extensions.wanted_network(config) or options.network == cri.NODE or is_special or has_user_namespace(options):
+    if extensions.requested_network(config) or options.network == cri.NODE or is_special or has_user_namespace(options):
         return None
     kind = cri.PodSandboxConfig()
     kind.linux.security_context.namespace_options.CopyFrom(options)

@@ -20,7 +20,7 @@ LINGER_S = 1.0
 """How long an empty parent is kept for the next pod, seconds: it takes as long to create as the container's cgroup."""
 
 
-class Ancestors:
+class CgroupParents:
     """The parents that the runtime created, stored in ``cgroups.json`` in the state directory. The methods do not
     await, so no other task runs between a check and the change that depends on it."""
 

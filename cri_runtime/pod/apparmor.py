@@ -68,7 +68,7 @@ class AppArmor:
     """This node's AppArmor. The default profile is loaded when the first container needs it."""
 
     def __init__(self) -> None:
-        self._enabled = apparmor.enabled()
+        self._enabled = apparmor.is_enabled()
         self._parser = shutil.which("apparmor_parser", path="/usr/local/sbin:/usr/sbin:/sbin:/usr/bin:/bin")
         self._lock = asyncio.Lock()
         self._default: str | None = None
@@ -81,14 +81,14 @@ class AppArmor:
 
     async def choose(self, security: cri.LinuxContainerSecurityContext) -> str:
         """The name of the container's profile, empty for unconfined. Raises InvalidConfig."""
-        field, kind, name = _wanted(security)
+        field, kind, name = _requested_profile(security)
         if kind == cri.SecurityProfile.Unconfined:
             return ""
         if kind == cri.SecurityProfile.RuntimeDefault:
             return "" if security.privileged else await self.default()
         if not self._enabled:
             raise InvalidConfig(field, f'this node has no AppArmor to enforce "{name}"')
-        profiles = apparmor.loaded()
+        profiles = apparmor.loaded_profiles()
         if not name or (profiles is not None and name not in profiles):
             raise InvalidConfig(field, f'the AppArmor profile "{name}" is not loaded on this node: use apparmor_parser')
         return name
@@ -103,7 +103,7 @@ class AppArmor:
     async def _load(self) -> str:
         """Load the default profile, replacing an older version. Without a parser use a loaded one, if there is any."""
         if self._parser is None:
-            if DEFAULT in (apparmor.loaded() or ()):
+            if DEFAULT in (apparmor.loaded_profiles() or ()):
                 return DEFAULT
             log.warning("containers run without the default AppArmor profile", extra={"cause": "no apparmor_parser"})
             return ""
@@ -115,7 +115,7 @@ class AppArmor:
         return ""
 
 
-def _wanted(security: cri.LinuxContainerSecurityContext) -> tuple[str, int, str]:
+def _requested_profile(security: cri.LinuxContainerSecurityContext) -> tuple[str, int, str]:
     """(field, profile type, name) of the requested profile. Raises InvalidConfig."""
     if security.HasField("apparmor"):
         profile = security.apparmor

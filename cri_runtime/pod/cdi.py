@@ -17,10 +17,10 @@ from protos.cri import runtime_pb2 as cri
 
 DIRECTORIES = "/etc/cdi,/var/run/cdi"
 """Where vendors put their specs. A later directory has priority."""
-DONE = {"env", "deviceNodes", "mounts", "additionalGids", "hooks"}
+SUPPORTED_EDITS = {"env", "deviceNodes", "mounts", "additionalGids", "hooks"}
 HOOK_TIMEOUT_S = 30
 """How long a hook may take if its spec sets no timeout."""
-PLAIN = {"ro", "rw", "bind", "rbind", "nosuid", "nodev", "noexec", "private", "rprivate"}
+PLAIN_MOUNT_OPTIONS = {"ro", "rw", "bind", "rbind", "nosuid", "nodev", "noexec", "private", "rprivate"}
 PROPAGATION = {
     "slave": cri.PROPAGATION_HOST_TO_CONTAINER,
     "rslave": cri.PROPAGATION_HOST_TO_CONTAINER,
@@ -100,7 +100,7 @@ def _find(name: str, specs: Sequence[Mapping[str, Any]], field: str) -> tuple[in
 
 
 def _apply(config: cri.ContainerConfig, edits: Mapping[str, Any], field: str) -> list[Hook]:
-    if unknown := sorted(key for key, value in edits.items() if value and key not in DONE):
+    if unknown := sorted(key for key, value in edits.items() if value and key not in SUPPORTED_EDITS):
         raise InvalidConfig(field, f"its spec requires {', '.join(unknown)}, which this runtime does not support")
     for pair in edits.get("env") or ():
         key, _, value = pair.partition("=")
@@ -133,7 +133,7 @@ def _hook(hook: Mapping[str, Any], field: str) -> Hook:
 
 def _mount(config: cri.ContainerConfig, mount: Mapping[str, Any], field: str) -> None:
     options = set(mount.get("options") or ())
-    if mount.get("type", "bind") not in ("", "bind", "none") or options - PLAIN - PROPAGATION.keys():
+    if mount.get("type", "bind") not in ("", "bind", "none") or options - PLAIN_MOUNT_OPTIONS - PROPAGATION.keys():
         text = f"its spec requires a {mount.get('type', 'bind')} mount with {','.join(sorted(options))}"
         raise InvalidConfig(field, f"{text}, which this runtime does not support")
     config.mounts.add(

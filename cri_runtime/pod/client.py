@@ -22,18 +22,18 @@ from knarr.programs import wait_readable
 
 log = logging.getLogger(__name__)
 
-Answer = tuple[dict[str, Any], list[int]]
+Response = tuple[dict[str, Any], list[int]]
 Kind = dict[str, Any]
 KIND = ("network", "uts", "join", "ipc", "pid", "userns")
 """The fields of a pod that its supervisor needs to create the namespaces."""
 
-STOP_PATIENCE_S = 30.0
+STOP_TIMEOUT_S = 30.0
 """How long a supervisor may take to kill its containers before the daemon terminates it, seconds."""
-FIND_PATIENCE_S = 30.0
+RECONNECT_TIMEOUT_S = 30.0
 """How long a supervisor may take to respond to a restarted daemon before it is killed: a hung one must not block it."""
 PID = "supervisor.pid"
 """The file in the state directory with the supervisor's process id, to kill one that does not respond."""
-QUIT_PATIENCE_S = 10.0
+QUIT_TIMEOUT_S = 10.0
 """How long a supervisor may take to unmount and exit before it is killed, seconds. The caller then unmounts."""
 
 
@@ -46,17 +46,17 @@ class Connection:
         sock.setblocking(False)
         self._socket, self._on_event, self._on_end = sock, on_event, on_end
         self._reader = messages.Reader(sock)
-        self._waiting: dict[int, asyncio.Future[Answer]] = {}
+        self._waiting: dict[int, asyncio.Future[Response]] = {}
         self._sequence = secrets.randbits(48)  # random, so that responses to an earlier daemon match no request
         self._sending = asyncio.Lock()
         self._loop = asyncio.get_running_loop()
         self._loop.add_reader(sock.fileno(), self._readable)
 
-    async def request(self, op: str, fds: Sequence[int] = (), **fields: Any) -> Answer:
+    async def request(self, op: str, fds: Sequence[int] = (), **fields: Any) -> Response:
         """Send a request and wait for its response. The caller keeps ``fds``. Raises ShimFailed, SupervisorGone."""
         self._sequence += 1
         sequence = self._sequence  # concurrent requests change self._sequence
-        response: asyncio.Future[Answer] = self._loop.create_future()
+        response: asyncio.Future[Response] = self._loop.create_future()
         self._waiting[sequence] = response
         try:
             await self._send({"op": op, "seq": sequence, **fields}, fds)
@@ -209,7 +209,7 @@ class Supervisor:
             return None
         supervisor = Supervisor(Connection(sock, on_event, on_end), state)
         try:
-            async with asyncio.timeout(FIND_PATIENCE_S):
+            async with asyncio.timeout(RECONNECT_TIMEOUT_S):
                 ok, _ = await supervisor.connection.request("state")
         except ShimFailed:
             return None
@@ -221,17 +221,17 @@ class Supervisor:
         supervisor.pid, supervisor.forks = int(ok["pid"]), "forks" in ok
         return supervisor, ok["containers"]
 
-    async def request(self, op: str, fds: Sequence[int] = (), **fields: Any) -> Answer:
+    async def request(self, op: str, fds: Sequence[int] = (), **fields: Any) -> Response:
         """See :meth:`Connection.request`."""
         if self.forks or op not in ("start", "exec"):
             return await self.connection.request(op, fds, **fields)
         with interpreter.program_for(fields) as program:
             return await self.connection.request(op, (program, *fds) if op == "exec" else (*fds, program), **fields)
 
-    async def end_containers(self) -> None:
+    async def kill_containers(self) -> None:
         """Make the supervisor kill all its containers, and wait until they exit, for at most STOP_TIMEOUT_S."""
         try:
-            async with asyncio.timeout(STOP_PATIENCE_S):
+            async with asyncio.timeout(STOP_TIMEOUT_S):
                 await self.request("stop")
         except (ShimFailed, TimeoutError) as err:
             log.warning("supervisor did not stop its containers", extra={"pid": self.pid, "cause": str(err)})
@@ -245,7 +245,7 @@ class Supervisor:
             return
         try:
             try:
-                async with asyncio.timeout(QUIT_PATIENCE_S):
+                async with asyncio.timeout(QUIT_TIMEOUT_S):
                     await self.request("quit")
             except (ShimFailed, TimeoutError):
                 if not _is_supervisor(self.pid, self._state):

@@ -13,7 +13,7 @@ from cri_runtime.pod.client import Supervisor
 from cri_runtime.pod.errors import NotFound, ShimFailed, StartFailed, SupervisorGone
 from cri_runtime.pod.events import Kind
 from cri_runtime.pod.reports import apply
-from cri_runtime.pod.world import Container, World, container_name
+from cri_runtime.pod.world import Container, RuntimeState, container_name
 from cri_runtime.shim.report import write_last
 
 log = logging.getLogger(__name__)
@@ -22,7 +22,7 @@ log = logging.getLogger(__name__)
 class Containers:
     """Operations on containers. Each either completes or leaves nothing behind, even if it is cancelled."""
 
-    def __init__(self, runtime: World) -> None:
+    def __init__(self, runtime: RuntimeState) -> None:
         self._runtime = runtime
 
     # --- start

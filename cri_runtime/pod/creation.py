@@ -11,19 +11,19 @@ from pathlib import Path
 
 from cri_runtime.cgroups.base import CgroupError
 from cri_runtime.cgroups.removal import remove_cgroup
-from cri_runtime.finishing import to_its_end
+from cri_runtime.finishing import shielded
 from cri_runtime.linux.process import start_ticks
 from cri_runtime.pod import cdi, lifecycle, signals, spec
 from cri_runtime.pod.documents import read_spec, write_durable, write_spec
 from cri_runtime.pod.errors import InvalidConfig, NameTaken
 from cri_runtime.pod.events import Kind
-from cri_runtime.pod.extensions import IPC, LATE, is_started_again, trusted
+from cri_runtime.pod.extensions import IPC, LATE, is_restartable, trusted_annotation
 from cri_runtime.pod.records import ContainerRecord
-from cri_runtime.pod.shifting import shifted
-from cri_runtime.pod.users import User, Wanted, read_from_layers, resolve
+from cri_runtime.pod.shifting import copy_with_shifted_ids
+from cri_runtime.pod.users import User, UserRequest, read_from_layers, resolve
 from cri_runtime.pod.validate import validate_container, validate_user_namespace_of
-from cri_runtime.pod.world import Container, ImageLike, Sandbox, World
-from cri_runtime.shim.report import take_room
+from cri_runtime.pod.world import Container, ImageLike, RuntimeState, Sandbox
+from cri_runtime.shim.report import reserve_space
 from cri_runtime.shim.spec import Hook
 from cri_runtime.shim.supervisor import SHARED, SHM
 from knarr.linux.rights import RIGHTS
@@ -33,7 +33,7 @@ from protos.cri import runtime_pb2 as cri
 MACHINE = os.uname().machine
 
 
-async def create_container(runtime: World, sandbox_name: str, config: cri.ContainerConfig) -> str:
+async def create_container(runtime: RuntimeState, sandbox_name: str, config: cri.ContainerConfig) -> str:
     """Create a container; returns its id. Raises NotFound, WrongState, InvalidConfig, NameTaken, ImageNotFound,
     ResourcesRefused."""
     sandbox = runtime.sandbox(sandbox_name)
@@ -71,7 +71,7 @@ async def create_container(runtime: World, sandbox_name: str, config: cri.Contai
 
 
 async def _create(
-    runtime: World,
+    runtime: RuntimeState,
     sandbox: Sandbox,
     container_id: str,
     config: cri.ContainerConfig,
@@ -84,7 +84,7 @@ async def _create(
         runtime.images.pin(used, container_id)
     lower = await runtime.images.lower_dirs(image.id)
     volume_layers = {used: await runtime.images.lower_dirs(used) for used in volumes}
-    user = _resolve_user(spec.wanted_user(config, image.config), tuple(lower))
+    user = _resolve_user(spec.requested_user(config, image.config), tuple(lower))
     pod = sandbox.record.message
     parent = pod.linux.cgroup_parent or runtime.cgroup_parent
     record = _new_record(container_id, sandbox, config, image, user, f"/{parent.strip('/')}/{container_id}")
@@ -97,9 +97,9 @@ async def _create(
         for name in ("upper", "work"):
             os.chown(home / name, ids["uid"], ids["gid"])
         if RIGHTS.is_confined:
-            lower = await asyncio.to_thread(shifted, lower, home / "shifted", ids)
+            lower = await asyncio.to_thread(copy_with_shifted_ids, lower, home / "shifted", ids)
     (home / "upper").chmod(lower[0].stat().st_mode & 0o7777)  # the mode of "/" in the container
-    paths = spec.Places(
+    paths = spec.HostPaths(
         container=home,
         shared=runtime.sandbox_state(sandbox.record.id) / SHARED,
         lower=lower,
@@ -116,19 +116,19 @@ async def _create(
     ):
         document["target_process"] = target.status.pid, start_ticks(target.status.pid)
     # The record comes before the cgroup, so that recovery finds everything that exists.
-    durable = runtime.records.create(record, functools.partial(take_room, str(home)))
+    durable = runtime.records.create(record, functools.partial(reserve_space, str(home)))
     limits = replace(spec.limits_of(config.linux.resources), devices=spec.device_rules(config, document["devices"]))
     limits = replace(limits, is_writable=document["privileged"])
     try:
-        document["cgroup"] = spec.joining(runtime.ancestors.create(record.cgroup, limits))
+        document["cgroup"] = spec.cgroup_spec(runtime.ancestors.create(record.cgroup, limits))
     except CgroupError as err:
-        raise spec.refused_limit(err) from err
+        raise spec.limit_error(err) from err
     document["process"]["apparmor"] = apparmor
     if device_hooks:
         document["hooks"] = device_hooks
         cdi.write_bundle(home, document)
-    if is_started_again(pod):
-        await to_its_end(asyncio.to_thread(write_durable, home, document))
+    if is_restartable(pod):
+        await shielded(asyncio.to_thread(write_durable, home, document))
     else:
         write_spec(home, document)
     # The first process is prepared while the record is synced to disk. Not with hooks: it may be discarded, and they
@@ -139,13 +139,13 @@ async def _create(
     return Container(record)
 
 
-def ipc_donor(runtime: World, pod: cri.PodSandboxConfig) -> Sandbox | None:
+def ipc_donor(runtime: RuntimeState, pod: cri.PodSandboxConfig) -> Sandbox | None:
     """The sandbox whose IPC namespace and /dev/shm a pod shares, if any. Raises NotFound."""
-    name = trusted(pod, pod.annotations, IPC)
+    name = trusted_annotation(pod, pod.annotations, IPC)
     return runtime.sandbox(name) if name else None
 
 
-def _require_target(runtime: World, sandbox: Sandbox, options: cri.NamespaceOption) -> None:
+def _require_target(runtime: RuntimeState, sandbox: Sandbox, options: cri.NamespaceOption) -> None:
     """Require that a container whose processes this one joins (pid mode TARGET) is running. The check is in create,
     since the kubelet retries a failed create but never a failed start of a debug container. Raises NotFound,
     WrongState, InvalidConfig."""
@@ -153,7 +153,7 @@ def _require_target(runtime: World, sandbox: Sandbox, options: cri.NamespaceOpti
         return
     target = runtime.container(options.target_id).record
     pods = sandbox.record.message, runtime.sandbox(target.sandbox_id).record.message
-    if target.sandbox_id != sandbox.record.id and not all(map(is_started_again, pods)):  # only the engine's may
+    if target.sandbox_id != sandbox.record.id and not all(map(is_restartable, pods)):  # only the engine's may
         field = "config.linux.security_context.namespace_options.target_id"
         raise InvalidConfig(field, f'container "{target.id[:13]}" is in another pod sandbox')
     lifecycle.require_running(target)
@@ -163,7 +163,7 @@ def _require_target(runtime: World, sandbox: Sandbox, options: cri.NamespaceOpti
         options.pid = cri.NODE
 
 
-def _volume_images(runtime: World, config: cri.ContainerConfig) -> list[str]:
+def _volume_images(runtime: RuntimeState, config: cri.ContainerConfig) -> list[str]:
     """The ids of the images that are mounted as volumes. Sets ``image_ref`` of the mounts. Raises ImageNotFound."""
     mounts = [mount for mount in config.mounts if mount.image.image]
     for mount in mounts:
@@ -171,7 +171,7 @@ def _volume_images(runtime: World, config: cri.ContainerConfig) -> list[str]:
     return list(dict.fromkeys(mount.image.image_ref for mount in mounts))
 
 
-async def _roll_back(runtime: World, container_id: str, image_ids: Sequence[str]) -> None:
+async def _roll_back(runtime: RuntimeState, container_id: str, image_ids: Sequence[str]) -> None:
     for image_id in image_ids:
         runtime.images.unpin(image_id, container_id)
     for record in runtime.records.load_container(container_id):
@@ -182,7 +182,7 @@ async def _roll_back(runtime: World, container_id: str, image_ids: Sequence[str]
 
 
 @functools.lru_cache(maxsize=256)
-def _resolve_user(requested: Wanted, lower: tuple[Path, ...]) -> User:
+def _resolve_user(requested: UserRequest, lower: tuple[Path, ...]) -> User:
     """Cached, since layers do not change. Raises InvalidConfig."""
     return resolve(requested, read_from_layers(lower, "etc/passwd"), read_from_layers(lower, "etc/group"))
 

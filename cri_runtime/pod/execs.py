@@ -15,8 +15,8 @@ from cri_runtime.pod import lifecycle
 from cri_runtime.pod.client import Supervisor
 from cri_runtime.pod.errors import ExecTimeout, InvalidConfig, ShimFailed, StartFailed, SupervisorGone, WrongState
 from cri_runtime.pod.extensions import ExecOptions
-from cri_runtime.pod.users import Wanted, read_from_layers, resolve
-from cri_runtime.pod.world import Container, Sandbox, World
+from cri_runtime.pod.users import UserRequest, read_from_layers, resolve
+from cri_runtime.pod.world import Container, RuntimeState, Sandbox
 from cri_runtime.session import discard
 from cri_runtime.shim.birth import set_size
 from cri_runtime.shim.supervisor import NETNS
@@ -24,12 +24,12 @@ from knarr.linux.netns import entered, opened
 
 OUTPUT_MAX = 16 << 20
 """Bytes that ExecSync keeps of each stream; it reads the rest and drops it."""
-ANSWER_MAX = OUTPUT_MAX - 4096
+RESPONSE_MAX = OUTPUT_MAX - 4096
 """Bytes of both streams together in a response: CRI clients reject messages above 16 MiB."""
 CHUNK_BYTES = 64 << 10
 F_GETPIPE_SZ = 1032
 KILLED = 128 + signal.SIGKILL
-LIKE_THE_FIRST = ExecOptions()
+DEFAULT_OPTIONS = ExecOptions()
 """Run a command with the settings of the container's first process: the only option in CRI."""
 
 
@@ -87,16 +87,16 @@ class Collector:
         return bytes(self._kept)
 
 
-def fit(stdout: bytes, stderr: bytes) -> tuple[bytes, bytes]:
+def truncate_output(stdout: bytes, stderr: bytes) -> tuple[bytes, bytes]:
     """Truncate both to fit into one response. stderr is cut first, but not below half of the response. Pure."""
-    stderr = stderr[: max(ANSWER_MAX - len(stdout), ANSWER_MAX // 2)]
-    return stdout[: ANSWER_MAX - len(stderr)], stderr
+    stderr = stderr[: max(RESPONSE_MAX - len(stdout), RESPONSE_MAX // 2)]
+    return stdout[: RESPONSE_MAX - len(stderr)], stderr
 
 
 class Execs:
     """Operations on running containers: exec, attach and port-forward."""
 
-    def __init__(self, runtime: World) -> None:
+    def __init__(self, runtime: RuntimeState) -> None:
         self._world = runtime
         self._null = os.open("/dev/null", os.O_RDONLY | os.O_CLOEXEC)
         self._namespaces = ThreadPoolExecutor(1, thread_name_prefix="port-forward")
@@ -107,7 +107,7 @@ class Execs:
         self._namespaces.shutdown()
 
     async def sync(
-        self, name: str, command: list[str], timeout_s: float, options: ExecOptions = LIKE_THE_FIRST
+        self, name: str, command: list[str], timeout_s: float, options: ExecOptions = DEFAULT_OPTIONS
     ) -> Result:
         """Run a command to completion; ``timeout_s`` 0: no limit. Raises NotFound, WrongState, InvalidConfig,
         StartFailed, ExecTimeout."""
@@ -134,7 +134,7 @@ class Execs:
         finally:
             process.forget()
             stdout, stderr = (output.finish() for output in outputs)
-        return Result(*fit(stdout, stderr), code)
+        return Result(*truncate_output(stdout, stderr), code)
 
     def require_running(self, name: str) -> Container:
         """The container with this id or prefix. Raises NotFound, WrongState."""
@@ -161,7 +161,7 @@ class Execs:
             lower = await self._world.images.lower_dirs(container.record.image_id)
             name, _, group = options.user.partition(":")
             passwd, groups = (read_from_layers([home / "upper", *lower], f"etc/{file}") for file in ("passwd", "group"))
-            user = resolve(Wanted(name, group, merge=not group), passwd, groups)
+            user = resolve(UserRequest(name, group, merge=not group), passwd, groups)
             env.append(f"HOME={user.home}")
             process |= {"uid": user.uid, "gid": user.gid, "groups": [*user.groups]}
         if options.cwd:
@@ -180,7 +180,7 @@ class Execs:
         stdin: bool,
         stdout: bool,
         stderr: bool,
-        options: ExecOptions = LIKE_THE_FIRST,
+        options: ExecOptions = DEFAULT_OPTIONS,
     ) -> "ExecSession":
         """Start a command with streams. Raises like :meth:`sync`, but no ExecTimeout."""
         container, sandbox = self._running(name, command)
@@ -347,7 +347,7 @@ class ExecSession(Session):
 
     def __init__(
         self,
-        runtime: World,
+        runtime: RuntimeState,
         process: Process,
         ends: tuple[int | None, int | None, int | None],
         terminal: int,

@@ -52,7 +52,7 @@ and then expects its files, so a teardown only stops such a pod, while it remove
 AFTERCARE = "knarr-aftercare"
 """Metadata of RunPodSandbox: the program to run when a container of the pod has exited, as a JSON list of arguments for
 the Python that runs the daemon. It is not an annotation, since users of a cluster control their pods' annotations."""
-KUBELETS_LABEL = "io.kubernetes.pod.uid"
+KUBELET_LABEL = "io.kubernetes.pod.uid"
 """A label that every kubelet sets on its pods. Users of the cluster write the annotations of these: ignore them."""
 EXEC = "knarr-exec"
 """Metadata of Exec and ExecSync: an ExecOptions as JSON."""
@@ -69,9 +69,9 @@ LIMITS = (
 )
 
 
-def wanted_network(config: cri.PodSandboxConfig) -> str:
+def requested_network(config: cri.PodSandboxConfig) -> str:
     """The value of the annotation NETWORK, empty for the pod network. Raises InvalidConfig if it cannot apply."""
-    network: str = config.annotations.get(NETWORK, "") if KUBELETS_LABEL not in config.labels else ""
+    network: str = config.annotations.get(NETWORK, "") if KUBELET_LABEL not in config.labels else ""
     options = config.linux.security_context.namespace_options
     if network and options.network != cri.POD:
         raise InvalidConfig(f'config.annotations["{NETWORK}"]', "needs a pod with a network of its own")
@@ -82,21 +82,21 @@ def wanted_network(config: cri.PodSandboxConfig) -> str:
     return network
 
 
-def has_nodes_name(config: cri.PodSandboxConfig) -> bool:
+def uses_node_hostname(config: cri.PodSandboxConfig) -> bool:
     """True if the pod is in the node's UTS namespace."""
-    if (mode := trusted(config, config.annotations, UTS)) in ("host", "private"):
+    if (mode := trusted_annotation(config, config.annotations, UTS)) in ("host", "private"):
         return mode == "host"
     return config.linux.security_context.namespace_options.network == cri.NODE
 
 
-def trusted(sandbox: cri.PodSandboxConfig, annotations: Mapping[str, str], name: str) -> str:
+def trusted_annotation(sandbox: cri.PodSandboxConfig, annotations: Mapping[str, str], name: str) -> str:
     """An annotation of a sandbox or of one of its containers; empty if it is absent, or if the pod is a kubelet's."""
-    return "" if KUBELETS_LABEL in sandbox.labels else annotations.get(name, "")
+    return "" if KUBELET_LABEL in sandbox.labels else annotations.get(name, "")
 
 
 def shm_bytes(config: cri.PodSandboxConfig) -> int:
     """The size of the pod's /dev/shm; 0 for the default. Raises InvalidConfig."""
-    text = trusted(config, config.annotations, SHM_SIZE)
+    text = trusted_annotation(config, config.annotations, SHM_SIZE)
     if not text:
         return 0
     if not text.isdecimal():
@@ -107,7 +107,7 @@ def shm_bytes(config: cri.PodSandboxConfig) -> int:
 def cgroup_namespace(config: cri.ContainerConfig, sandbox: cri.PodSandboxConfig) -> Literal["private", "host"]:
     """The cgroup namespace of a container. Raises InvalidConfig."""
     default = "host" if config.linux.security_context.privileged else "private"
-    mode = default if KUBELETS_LABEL in sandbox.labels else config.annotations.get(CGROUPNS, default)
+    mode = default if KUBELET_LABEL in sandbox.labels else config.annotations.get(CGROUPNS, default)
     if mode not in ("private", "host"):
         raise InvalidConfig(f'config.annotations["{CGROUPNS}"]', f'must be private or host, not "{mode}"')
     return "host" if mode == "host" else "private"
@@ -115,7 +115,7 @@ def cgroup_namespace(config: cri.ContainerConfig, sandbox: cri.PodSandboxConfig)
 
 def submounts(config: cri.ContainerConfig, sandbox: cri.PodSandboxConfig) -> dict[str, str]:
     """The value of the annotation SUBMOUNTS. Raises InvalidConfig."""
-    text = "{}" if KUBELETS_LABEL in sandbox.labels else config.annotations.get(SUBMOUNTS, "{}")
+    text = "{}" if KUBELET_LABEL in sandbox.labels else config.annotations.get(SUBMOUNTS, "{}")
     try:
         modes = json.loads(text)
     except ValueError:
@@ -178,12 +178,12 @@ def is_at_once(metadata: Iterable[tuple[str, Any]]) -> bool:
     return bool(dict(metadata).get(AT_ONCE) == "true")
 
 
-def is_started_again(config: cri.PodSandboxConfig | cri.PodSandbox) -> bool:
+def is_restartable(config: cri.PodSandboxConfig | cri.PodSandbox) -> bool:
     """True if a teardown must keep the files of the pod's container, since its user may start it again."""
-    return CONTAINER in config.annotations and KUBELETS_LABEL not in config.labels
+    return CONTAINER in config.annotations and KUBELET_LABEL not in config.labels
 
 
-def aftercare(metadata: Iterable[tuple[str, Any]]) -> tuple[str, ...]:
+def exit_handler_args(metadata: Iterable[tuple[str, Any]]) -> tuple[str, ...]:
     """The arguments of the pod's program from the call's metadata, empty for none. Raises InvalidConfig."""
     text = dict(metadata).get(AFTERCARE, "[]")
     try:

@@ -16,7 +16,7 @@ from typing import Any
 
 from cri_runtime.images.host.elf import read_elf
 from cri_runtime.linux import calls
-from cri_runtime.linux.elf import in_memory
+from cri_runtime.linux.elf import sealed_memfd
 from knarr.linux.paths import Held
 
 SHIM = Path(__file__).parent.parent / "shim"
@@ -27,7 +27,7 @@ def _sealed_executable() -> tuple[int, list[str]]:
     """A sealed copy of the file that the kernel executes, and its first arguments. A static Python is copied itself."""
     with Path(sys.executable).open("rb") as file:
         linker = elf.interpreter if (elf := read_elf(file)) else None
-    return in_memory("shim", Path(linker or sys.executable).read_bytes()), [sys.executable] * (2 if linker else 1)
+    return sealed_memfd("shim", Path(linker or sys.executable).read_bytes()), [sys.executable] * (2 if linker else 1)
 
 
 def command() -> tuple[str, list[str]]:
@@ -45,5 +45,5 @@ def program_for(request: dict[str, Any]) -> Iterator[int]:
     executable, arguments = command()
     variables = (f"REQUEST={json.dumps(request)}".encode(), 0)
     execute = calls.Call("execve", os.fsencode(executable), (*map(os.fsencode, arguments), 0), variables)
-    with Held(in_memory("begin", calls.program([execute], os.uname().machine))) as fd:
+    with Held(sealed_memfd("begin", calls.program([execute], os.uname().machine))) as fd:
         yield fd

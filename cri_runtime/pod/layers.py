@@ -4,21 +4,21 @@ import asyncio
 import time
 from concurrent.futures import ThreadPoolExecutor
 
-from cri_runtime.pod.world import Container, World
+from cri_runtime.pod.world import Container, RuntimeState
 from knarr.linux.trees import disk_usage
 
-PATIENCE_S = 1.0
+TIMEOUT_S = 1.0
 """How long a caller waits for a measurement, seconds; then it uses the result of the last one."""
-LOOKS_MAX = 4
+MEASUREMENTS_MAX = 4
 """Parallel measurements. They have threads of their own, so that they do not delay other work of the daemon."""
 
 
-class Layers:
+class LayerUsage:
     """Measures writable layers and stores the results in ``Container.layer``. Close it after use."""
 
-    def __init__(self, runtime: World) -> None:
+    def __init__(self, runtime: RuntimeState) -> None:
         self._runtime = runtime
-        self._threads = ThreadPoolExecutor(LOOKS_MAX, thread_name_prefix="disk-usage")
+        self._threads = ThreadPoolExecutor(MEASUREMENTS_MAX, thread_name_prefix="disk-usage")
 
     async def look(self, container: Container) -> None:
         """Start a measurement, unless one is in progress, and wait for it for at most TIMEOUT_S."""
@@ -26,7 +26,7 @@ class Layers:
             upper = self._runtime.container_home(container.record.id) / "upper"
             container.looking = asyncio.get_running_loop().run_in_executor(self._threads, disk_usage, upper)
             container.looking.add_done_callback(lambda measurement: _store_result(container, measurement))
-        await asyncio.wait({container.looking}, timeout=PATIENCE_S)
+        await asyncio.wait({container.looking}, timeout=TIMEOUT_S)
 
     def close(self) -> None:
         """Start no further measurements."""

@@ -37,7 +37,7 @@ def require_running(record: ContainerRecord) -> None:
         raise WrongState(f'container "{record.id[:13]}" is {record.status.state.upper()}, not RUNNING')
 
 
-def observed(record: ContainerRecord, report: Mapping[str, Any]) -> ContainerRecord:
+def apply_report(record: ContainerRecord, report: Mapping[str, Any]) -> ContainerRecord:
     """The record after the supervisor's ``report``. A report never moves a state back."""
     if record.status.state == "exited" or report["state"] not in ("running", "exited"):
         return record
@@ -65,7 +65,7 @@ def start_error_text(error: Mapping[str, Any]) -> str:
     return f"cannot {error['step']}: {error['text']}{path}"
 
 
-def lost(record: ContainerRecord, now: int) -> ContainerRecord:
+def mark_lost(record: ContainerRecord, now: int) -> ContainerRecord:
     """The record of a container whose supervisor is gone: a running one was killed, with an unknown exit code."""
     if record.status.state != "running":
         return record

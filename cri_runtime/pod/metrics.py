@@ -12,8 +12,8 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from cri_runtime.cgroups import Usage
-from cri_runtime.pod.layers import Layers
-from cri_runtime.pod.world import Container, Sandbox, World
+from cri_runtime.pod.layers import LayerUsage
+from cri_runtime.pod.world import Container, RuntimeState, Sandbox
 from protos.cri import runtime_pb2 as cri
 
 FILES_MAX = 20_000
@@ -118,7 +118,7 @@ def descriptors() -> list[cri.MetricDescriptor]:
 class Metrics:
     """Reads the metrics of cgroups, processes, writable layers and network devices."""
 
-    def __init__(self, runtime: World, layers: Layers) -> None:
+    def __init__(self, runtime: RuntimeState, layers: LayerUsage) -> None:
         self._runtime = runtime
         self._layers = layers
 

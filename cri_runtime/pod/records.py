@@ -105,15 +105,15 @@ def encode(record: Record) -> bytes:
 def decode_sandbox(data: bytes) -> SandboxRecord:
     """Raises ValueError, KeyError, TypeError if ``data`` is not a record."""
     row = {"aftercare": (), **json.loads(data)}  # records of earlier versions have no "aftercare"
-    return from_stored(SandboxRecord, _plain(row, ("config",), ("ips", "aftercare")))
+    return from_stored(SandboxRecord, _decode_fields(row, ("config",), ("ips", "aftercare")))
 
 
 def decode_container(data: bytes) -> ContainerRecord:
     """Raises ValueError, KeyError, TypeError if ``data`` is not a record."""
-    return from_stored(ContainerRecord, _plain(json.loads(data), ("config", "resources"), ("groups",)))
+    return from_stored(ContainerRecord, _decode_fields(json.loads(data), ("config", "resources"), ("groups",)))
 
 
-def _plain(row: dict[str, Any], binary: tuple[str, ...], tuples: tuple[str, ...]) -> dict[str, Any]:
+def _decode_fields(row: dict[str, Any], binary: tuple[str, ...], tuples: tuple[str, ...]) -> dict[str, Any]:
     changed = {name: base64.b64decode(row[name]) for name in binary}
     return {**row, **changed, **{name: tuple(row[name]) for name in tuples}}
 

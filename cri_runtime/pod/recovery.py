@@ -19,10 +19,10 @@ from cri_runtime.pod.client import Supervisor
 from cri_runtime.pod.containers import Containers
 from cri_runtime.pod.documents import read_spec
 from cri_runtime.pod.errors import PodError
-from cri_runtime.pod.extensions import KUBELETS_LABEL, is_started_again
+from cri_runtime.pod.extensions import KUBELET_LABEL, is_restartable
 from cri_runtime.pod.records import ContainerRecord, SandboxRecord
 from cri_runtime.pod.sandboxes import Sandboxes
-from cri_runtime.pod.world import Container, Sandbox, World, container_name, sandbox_name
+from cri_runtime.pod.world import Container, RuntimeState, Sandbox, container_name, sandbox_name
 from cri_runtime.shim.report import read as read_report
 from cri_runtime.shim.supervisor import NETNS
 from knarr.linux.rights import may_isolate
@@ -31,7 +31,7 @@ from knarr.linux.trees import remove_tree
 log = logging.getLogger(__name__)
 
 
-async def recover(runtime: World, sandboxes: Sandboxes, containers: Containers) -> None:
+async def recover(runtime: RuntimeState, sandboxes: Sandboxes, containers: Containers) -> None:
     """Recover all pods. A pod that cannot be stopped is logged and left to StopPodSandbox: one pod must not keep the
     daemon from starting. Raises OSError, NetworkError."""
     runtime.ancestors.load()
@@ -53,7 +53,7 @@ async def recover(runtime: World, sandboxes: Sandboxes, containers: Containers) 
         runtime.tasks.create_task(runtime.network.keep(), name="packet filters")
 
 
-def _set_aside_damaged(runtime: World, containers: list[ContainerRecord], unreadable: list[Path]) -> set[str]:
+def _set_aside_damaged(runtime: RuntimeState, containers: list[ContainerRecord], unreadable: list[Path]) -> set[str]:
     """Remove the unreadable records that protect no data, such as those that a crash has interrupted. The others stay,
     and ``runtime.unreadable`` lists them. Returns the ids of containers that are not loaded, but keep their files."""
     damaged = {path.stem for path in unreadable if path.suffix == ".json"}
@@ -74,7 +74,7 @@ def _set_aside_damaged(runtime: World, containers: list[ContainerRecord], unread
     return preserved
 
 
-def _has_files(runtime: World, container_id: str) -> bool:
+def _has_files(runtime: RuntimeState, container_id: str) -> bool:
     """Whether there is anything in a container's writable layer."""
     upper = runtime.container_home(container_id) / "upper"
     return upper.is_dir() and any(upper.iterdir())
@@ -82,10 +82,10 @@ def _has_files(runtime: World, container_id: str) -> bool:
 
 def _is_from_kubelet(record: ContainerRecord) -> bool:
     """Whether a kubelet has created the container. It never starts one twice, so the files of a dead one are unused."""
-    return KUBELETS_LABEL in record.message.labels
+    return KUBELET_LABEL in record.message.labels
 
 
-def _fill_tables(runtime: World, sandboxes: list[SandboxRecord], containers: list[ContainerRecord]) -> None:
+def _fill_tables(runtime: RuntimeState, sandboxes: list[SandboxRecord], containers: list[ContainerRecord]) -> None:
     for record in sorted(sandboxes, key=lambda r: r.created_at):
         runtime.sandboxes[record.id] = Sandbox(record)
         runtime.names.add(sandbox_name(record))
@@ -95,7 +95,7 @@ def _fill_tables(runtime: World, sandboxes: list[SandboxRecord], containers: lis
         _pin_images(runtime, container)
 
 
-def _pin_images(runtime: World, container: ContainerRecord) -> None:
+def _pin_images(runtime: RuntimeState, container: ContainerRecord) -> None:
     try:
         for image_id in container.images():
             runtime.images.pin(image_id, container.id)
@@ -103,7 +103,7 @@ def _pin_images(runtime: World, container: ContainerRecord) -> None:
         log.warning("image of a container is missing", extra={"container": container.id[:13], "cause": str(err)})
 
 
-async def _discard_leftover_sandboxes(runtime: World, sandboxes: Sandboxes) -> None:
+async def _discard_leftover_sandboxes(runtime: RuntimeState, sandboxes: Sandboxes) -> None:
     home = runtime.state / "pods"
     for state in sorted(home.iterdir()) if home.exists() else ():
         if state.name not in runtime.sandboxes:
@@ -112,7 +112,7 @@ async def _discard_leftover_sandboxes(runtime: World, sandboxes: Sandboxes) -> N
                 await sandboxes.discard_leftover(state)
 
 
-async def _reconnect(runtime: World, sandboxes: Sandboxes, containers: Containers, sandbox: Sandbox) -> None:
+async def _reconnect(runtime: RuntimeState, sandboxes: Sandboxes, containers: Containers, sandbox: Sandbox) -> None:
     """Reconnect to the sandbox's supervisor; if it is dead, stop the sandbox."""
     record = sandbox.record
     supervisor = await Supervisor.find(runtime.sandbox_state(record.id), *sandboxes.callbacks(sandbox))
@@ -125,7 +125,7 @@ async def _reconnect(runtime: World, sandboxes: Sandboxes, containers: Container
     for container_id, report in reports.items():
         container = runtime.containers.get(container_id)
         if container is not None and report is not None:
-            container.set(lifecycle.observed(container.record, report))
+            container.set(lifecycle.apply_report(container.record, report))
     if supervisor is None or not record.ready:
         if record.ready:
             log.warning("sandbox died while the daemon was down", extra={"sandbox": record.id[:13]})
@@ -137,7 +137,7 @@ async def _reconnect(runtime: World, sandboxes: Sandboxes, containers: Container
             await sandboxes.end(sandbox)
 
 
-def _conflicts_with_host_network(runtime: World, record: SandboxRecord) -> bool:
+def _conflicts_with_host_network(runtime: RuntimeState, record: SandboxRecord) -> bool:
     """Whether a sandbox of an earlier release has the node's address, or is in the host's network instead of the
     node's. The kubelet replaces it once it is stopped."""
     if (host := runtime.host_network) is None:
@@ -158,7 +158,7 @@ def _log_errors(name: str) -> Iterator[None]:
         log.error("cannot clean up", extra={"of": name[:13], "cause": str(err)})
 
 
-async def _discard_incomplete(runtime: World, containers: Containers, preserved: set[str]) -> None:
+async def _discard_incomplete(runtime: RuntimeState, containers: Containers, preserved: set[str]) -> None:
     """Remove containers without a readable spec or a sandbox, and directories without a record, except ``preserved``.
 
     Such a container was never announced, or a power failure destroyed the spec of a pod's container. One that its user
@@ -169,7 +169,7 @@ async def _discard_incomplete(runtime: World, containers: Containers, preserved:
         is_complete = record.status.state != "created" or read_spec(runtime.container_home(record.id)) is not None
         sandbox = runtime.sandboxes.get(record.sandbox_id)
         if sandbox is None or not (
-            is_complete or (is_started_again(sandbox.record.message) and _has_files(runtime, record.id))
+            is_complete or (is_restartable(sandbox.record.message) and _has_files(runtime, record.id))
         ):
             log.info("discarding an incomplete container", extra={"container": record.id[:13]})
             with _log_errors(record.id):

@@ -6,12 +6,12 @@ from typing import Any
 from cri_runtime.cgroups.removal import remove_cgroup
 from cri_runtime.pod import lifecycle
 from cri_runtime.pod.events import Kind
-from cri_runtime.pod.world import Container, Sandbox, World
+from cri_runtime.pod.world import Container, RuntimeState, Sandbox
 from cri_runtime.shim.report import read as read_report
 from cri_runtime.shim.report import write_last
 
 
-def on_event(runtime: World, sandbox: Sandbox, event: dict[str, Any]) -> None:
+def on_event(runtime: RuntimeState, sandbox: Sandbox, event: dict[str, Any]) -> None:
     """Handle an event of the sandbox's supervisor."""
     if event["event"] == "exec_exited":
         future = sandbox.execs.get(event["exec"])
@@ -23,13 +23,13 @@ def on_event(runtime: World, sandbox: Sandbox, event: dict[str, Any]) -> None:
         apply(runtime, container, event["status"])
 
 
-def apply(runtime: World, container: Container, report: dict[str, Any]) -> None:
+def apply(runtime: RuntimeState, container: Container, report: dict[str, Any]) -> None:
     """Update the container's record, and announce its start and its exit if they are new.
 
     The exit of a short-lived program can be reported before the response to the request that started it.
     """
     before = container.record.status.state
-    container.set(lifecycle.observed(container.record, report))
+    container.set(lifecycle.apply_report(container.record, report))
     after = container.record.status.state
     if before == "created" != after and not report.get("error"):
         runtime.events.publish(container.record.id, container.record.sandbox_id, Kind.STARTED)
@@ -39,7 +39,7 @@ def apply(runtime: World, container: Container, report: dict[str, Any]) -> None:
         runtime.hooks.stopped(container.record)
 
 
-async def lose(runtime: World, sandbox_id: str) -> None:
+async def finalize_containers(runtime: RuntimeState, sandbox_id: str) -> None:
     """Update the containers of a stopped pod from the last reports that the supervisor wrote. Without a report, and
     without a supervisor, a container counts as killed with an unknown exit code."""
     for container in runtime.containers_of(sandbox_id):
@@ -53,12 +53,12 @@ async def lose(runtime: World, sandbox_id: str) -> None:
             await _mark_lost(runtime, container, report)
 
 
-async def _mark_lost(runtime: World, container: Container, report: dict[str, Any] | None) -> None:
-    record = lifecycle.observed(container.record, report) if report else container.record
+async def _mark_lost(runtime: RuntimeState, container: Container, report: dict[str, Any] | None) -> None:
+    record = lifecycle.apply_report(container.record, report) if report else container.record
     await remove_cgroup(runtime.cgroups, record.cgroup)
     if record.status.state != "running":
         return
-    lost = lifecycle.lost(record, time.time_ns())
+    lost = lifecycle.mark_lost(record, time.time_ns())
     write_last(str(runtime.container_home(record.id)), lifecycle.report_of(lost))
     container.set(lost)
     runtime.events.publish(record.id, record.sandbox_id, Kind.STOPPED)

@@ -10,14 +10,14 @@ from cri_runtime.pod.documents import read_spec, write_spec
 from cri_runtime.pod.errors import InvalidConfig, ResourcesRefused
 from cri_runtime.pod.records import ContainerRecord
 from cri_runtime.pod.validate import validate_resources
-from cri_runtime.pod.world import Container, World
+from cri_runtime.pod.world import Container, RuntimeState
 from protos.cri import runtime_pb2 as cri
 
 log = logging.getLogger(__name__)
 
 
 async def update_resources(
-    runtime: World, name: str, change: cri.LinuxContainerResources, ask_plugins: bool = True
+    runtime: RuntimeState, name: str, change: cri.LinuxContainerResources, ask_plugins: bool = True
 ) -> None:
     """Change limits, all or none; fields that are zero leave the limit as it is. Raises NotFound, WrongState,
     InvalidConfig, ResourcesRefused, PluginRefused."""
@@ -44,7 +44,7 @@ async def update_resources(
     runtime.hooks.updated(container.record)
 
 
-def limit_pod(runtime: World, name: str, resources: cri.LinuxContainerResources) -> None:
+def limit_pod(runtime: RuntimeState, name: str, resources: cri.LinuxContainerResources) -> None:
     """Limit the cgroup parent of a sandbox. Raises NotFound, WrongState, InvalidConfig, ResourcesRefused."""
     record = runtime.sandbox(name).record
     lifecycle.require_ready(record)
@@ -59,7 +59,7 @@ def limit_pod(runtime: World, name: str, resources: cri.LinuxContainerResources)
         raise ResourcesRefused(f'pod sandbox "{record.id[:13]}": {err}') from err
 
 
-async def _join_new_cgroups(runtime: World, container: Container) -> None:
+async def _join_new_cgroups(runtime: RuntimeState, container: Container) -> None:
     """If a new limit needed a cgroup in another v1 hierarchy, add it to the spec: later processes join it, too."""
     record = container.record
     home = runtime.container_home(record.id)
@@ -72,7 +72,7 @@ async def _join_new_cgroups(runtime: World, container: Container) -> None:
         await runtime.sandbox(record.sandbox_id).require_supervisor().request("forget", container=record.id)
 
 
-async def _set_oom_score(runtime: World, record: ContainerRecord, adjustment: int) -> None:
+async def _set_oom_score(runtime: RuntimeState, record: ContainerRecord, adjustment: int) -> None:
     """Set the first process's oom_score_adj, now or for its start. If the kernel refuses a lower value, the old one
     stays."""
     if record.status.state == "created":

@@ -11,20 +11,20 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from cri_runtime.finishing import to_its_end, together
+from cri_runtime.finishing import run_all, shielded
 from cri_runtime.network.errors import NetworkError
 from cri_runtime.network.types import HostNetwork, PodIdentity
 from cri_runtime.pod import extensions, files, lifecycle, spec
-from cri_runtime.pod.ahead import Ahead
+from cri_runtime.pod.ahead import SandboxPool
 from cri_runtime.pod.client import Supervisor
 from cri_runtime.pod.containers import Containers
 from cri_runtime.pod.creation import ipc_donor
 from cri_runtime.pod.errors import InvalidConfig, NameTaken, NotFound, ShimFailed, SupervisorGone
 from cri_runtime.pod.events import Kind
 from cri_runtime.pod.records import SandboxRecord
-from cri_runtime.pod.reports import lose, on_event
+from cri_runtime.pod.reports import finalize_containers, on_event
 from cri_runtime.pod.validate import has_user_namespace, validate_sandbox
-from cri_runtime.pod.world import Sandbox, World, sandbox_name
+from cri_runtime.pod.world import RuntimeState, Sandbox, sandbox_name
 from cri_runtime.shim.supervisor import NETNS, SHARED
 from knarr.linux.constants import MNT_DETACH
 from knarr.linux.mount import umount2
@@ -43,10 +43,10 @@ KILLED = 137
 class Sandboxes:
     """Operations on sandboxes. Each either completes or leaves nothing behind, even if it is cancelled."""
 
-    def __init__(self, runtime: World, containers: Containers) -> None:
+    def __init__(self, runtime: RuntimeState, containers: Containers) -> None:
         self._runtime = runtime
         self._containers = containers
-        self._pool = Ahead(self._precreate, self._roll_back)
+        self._pool = SandboxPool(self._precreate, self._roll_back)
 
     async def aclose(self) -> None:
         """Remove the pre-created sandboxes that no pod has taken. Pods keep running."""
@@ -69,7 +69,7 @@ class Sandboxes:
         try:
             sandbox = await self._pool.take(config) or Sandbox(record)
             try:
-                await to_its_end(self._make(sandbox, record))
+                await shielded(self._make(sandbox, record))
             except ShimFailed as err:
                 raise _sysctl_error(err) from err
             await self._runtime.hooks.run_pod(sandbox.record)
@@ -137,7 +137,7 @@ class Sandboxes:
         sandbox.record = replace(sandbox.record, config=config.SerializeToString())
         durable = self._runtime.records.create(sandbox.record)
         if precreated is not None:
-            await precreated.request("settle", **_settled(record, hostname, host))
+            await precreated.request("settle", **_pod_settings(record, hostname, host))
         await durable
 
     async def set_network(self, name: str, is_attached: bool, mappings: Iterable[cri.PortMapping]) -> tuple[str, ...]:
@@ -147,7 +147,7 @@ class Sandboxes:
         async with sandbox.lock:
             before = sandbox.record
             lifecycle.require_ready(before)
-            if before.host_network or extensions.wanted_network(before.message) not in ("", "none"):
+            if before.host_network or extensions.requested_network(before.message) not in ("", "none"):
                 raise InvalidConfig("pod_sandbox_id", "needs a pod with a network of its own")
             if not is_attached:
                 await self._detach(before)
@@ -178,12 +178,12 @@ class Sandboxes:
 
     async def protect(self, record: SandboxRecord) -> None:
         """Close the unpublished ports of a Docker container to other hosts. Pods stay open. Raises NetworkError."""
-        if record.ips and extensions.is_started_again(record.message) and _has_own_address(record):
+        if record.ips and extensions.is_restartable(record.message) and _has_own_address(record):
             await self._runtime.network.make_private(record.id)
 
     def _network_donor(self, config: cri.PodSandboxConfig) -> SandboxRecord | None:
         """The sandbox whose network this one shares, or None. Raises InvalidConfig, NotFound, WrongState."""
-        network = extensions.wanted_network(config)
+        network = extensions.requested_network(config)
         if network in ("", "none"):
             return None
         record = self._runtime.sandbox(network).record
@@ -202,7 +202,7 @@ class Sandboxes:
         joined = self._network_donor(record.message)
         netns = str(self._runtime.sandbox_state(joined.id) / NETNS) if joined else ""
         host = self._runtime.host_network
-        rest = {"ahead": True} if hostname is None else _settled(record, hostname, host)
+        rest = {"ahead": True} if hostname is None else _pod_settings(record, hostname, host)
         pod = _shim_pod(record, state, netns, host) | rest
         if donor := ipc_donor(self._runtime, record.message):
             lifecycle.require_ready(donor.record)
@@ -248,18 +248,18 @@ class Sandboxes:
         OSError, and NetworkError if the pod's network cannot be released.
         """
         record = sandbox.record = replace(sandbox.record, ready=False)
-        await together(self._stop_containers(sandbox), self._detach(record), self._save_stopped(record))
+        await run_all(self._stop_containers(sandbox), self._detach(record), self._save_stopped(record))
         await self._stop_supervisor(sandbox)
         _abort_execs(sandbox)
-        await lose(self._runtime, record.id)  # those that the supervisor did not stop
+        await finalize_containers(self._runtime, record.id)  # those that the supervisor did not stop
         sandbox.ended = True
         self._runtime.events.publish(record.id, record.id, Kind.STOPPED)
         log.info("sandbox stopped", extra={"sandbox": record.id[:13]})
 
     async def _stop_containers(self, sandbox: Sandbox) -> None:
         if sandbox.supervisor is not None:
-            await sandbox.supervisor.end_containers()
-        await lose(self._runtime, sandbox.record.id)
+            await sandbox.supervisor.kill_containers()
+        await finalize_containers(self._runtime, sandbox.record.id)
         await self._runtime.hooks.stop_pod(sandbox.record)
 
     async def _save_stopped(self, record: SandboxRecord) -> None:
@@ -308,7 +308,7 @@ class Sandboxes:
     async def _forget(self, sandbox: Sandbox) -> None:
         record = sandbox.record
         containers = self._runtime.containers_of(record.id)
-        await together(*(self._containers.clear(container) for container in containers))
+        await run_all(*(self._containers.clear(container) for container in containers))
         self._runtime.ancestors.sweep_later()
         await self._runtime.erase(record, *(container.record for container in containers))
         for container in containers:
@@ -336,7 +336,7 @@ class Sandboxes:
         """Remove what is left of a sandbox without a record: it was never announced, or its removal was interrupted."""
         supervisor = await Supervisor.find(state, lambda event: None, lambda: None)
         if supervisor is not None:
-            await supervisor[0].end_containers()
+            await supervisor[0].kill_containers()
             await supervisor[0].quit()
         unmount(state)
         remove_tree(state)
@@ -371,18 +371,18 @@ def _new_record(config: cri.PodSandboxConfig, handler: str) -> SandboxRecord:
 
 
 def _hostname(record: SandboxRecord, config: cri.PodSandboxConfig, host: HostNetwork | None) -> str:
-    if extensions.has_nodes_name(config):
+    if extensions.uses_node_hostname(config):
         return host.hostname if host else socket.gethostname()
     return config.hostname or record.id[:12]
 
 
 def _shares_uts(config: cri.PodSandboxConfig, host: HostNetwork | None) -> bool:
     """Whether the pod is in the host's UTS namespace. A node with its own host network has another host name."""
-    return host is None and extensions.has_nodes_name(config)
+    return host is None and extensions.uses_node_hostname(config)
 
 
 def _has_own_address(record: SandboxRecord) -> bool:
-    network = extensions.wanted_network(record.message)
+    network = extensions.requested_network(record.message)
     return not record.host_network and (not network or (network == "none" and bool(record.ips)))
 
 
@@ -395,7 +395,7 @@ def _shim_pod(record: SandboxRecord, state: Path, joined_netns: str, host: HostN
         "network": "host" if record.host_network and host is None else "pod",
         "uts": "host" if _shares_uts(config, host) else "pod",
         "join": str(host.netns) if record.host_network and host else joined_netns,
-        "loopback": extensions.wanted_network(config) == "none",
+        "loopback": extensions.requested_network(config) == "none",
         "ipc": "host" if options.ipc == cri.NODE else "pod",
         "pid": "pod" if options.pid == cri.POD else "container",
         "userns": spec.user_namespace(options),
@@ -403,7 +403,7 @@ def _shim_pod(record: SandboxRecord, state: Path, joined_netns: str, host: HostN
     }
 
 
-def _settled(record: SandboxRecord, hostname: str, host: HostNetwork | None) -> dict[str, Any]:
+def _pod_settings(record: SandboxRecord, hostname: str, host: HostNetwork | None) -> dict[str, Any]:
     """The supervisor's settings for the pod besides its namespaces."""
     own_name = "" if _shares_uts(record.message, host) else hostname
     return {"id": record.id, "hostname": own_name, "sysctls": dict(record.message.linux.sysctls)}

@@ -12,7 +12,7 @@ from pathlib import Path
 from cri_runtime.shim.spec import UserNamespace
 
 
-def shifted(layers: Sequence[Path], target: Path, ids: UserNamespace) -> list[Path]:
+def copy_with_shifted_ids(layers: Sequence[Path], target: Path, ids: UserNamespace) -> list[Path]:
     """Copy ``layers`` into the new directory ``target``, and return the copies. Blocks. Raises OSError."""
     target.mkdir()
     copies = [target / str(number) for number in range(len(layers))]

@@ -17,7 +17,7 @@ from cri_runtime.images.manifest import ImageConfig
 from cri_runtime.linux import bpf, profiles
 from cri_runtime.pod import capabilities, extensions
 from cri_runtime.pod.errors import InvalidConfig
-from cri_runtime.pod.users import User, Wanted, exists_in_layers
+from cri_runtime.pod.users import User, UserRequest, exists_in_layers
 from cri_runtime.pod.validate import has_user_namespace
 from cri_runtime.shim.spec import Cgroup, Device, Mount, PidMode, Process, Propagation, Spec, UserNamespace
 from knarr.text import decode_text, reason
@@ -55,7 +55,7 @@ SECURITY = "config.linux.security_context"
 
 
 @dataclass(frozen=True)
-class Places:
+class HostPaths:
     """The host paths that a spec refers to."""
 
     container: Path
@@ -75,7 +75,7 @@ def build(
     sandbox: cri.PodSandboxConfig,
     image: ImageConfig,
     user: User,
-    paths: Places,
+    paths: HostPaths,
     machine: str,
     available: int,
 ) -> Spec:
@@ -105,7 +105,7 @@ def build(
         "masked": [] if security.privileged else list(security.masked_paths or (() if bare else MASKED)),
         "readonly": [] if security.privileged else list(security.readonly_paths or (() if bare else READONLY)),
         "readonly_rootfs": security.readonly_rootfs,
-        "mtab": extensions.trusted(sandbox, config.annotations, extensions.MTAB) == "true",
+        "mtab": extensions.trusted_annotation(sandbox, config.annotations, extensions.MTAB) == "true",
         "tty": config.tty,
         "stdin": config.stdin,
         "stdin_once": config.stdin_once,
@@ -118,7 +118,7 @@ def build(
     }
 
 
-def joining(cgroup: Join) -> Cgroup:
+def cgroup_spec(cgroup: Join) -> Cgroup:
     """The shim's field ``cgroup``."""
     return {"tasks": list(cgroup.tasks), "directory": cgroup.directory, "oom_file": cgroup.oom_file}
 
@@ -142,7 +142,7 @@ def command_of(config: cri.ContainerConfig, image: ImageConfig) -> list[str]:
     return command
 
 
-def wanted_user(config: cri.ContainerConfig, image: ImageConfig) -> Wanted:
+def requested_user(config: cri.ContainerConfig, image: ImageConfig) -> UserRequest:
     """The user and groups that the config or the image asks for."""
     security = config.linux.security_context
     user, _, group = image.user.partition(":")
@@ -153,7 +153,7 @@ def wanted_user(config: cri.ContainerConfig, image: ImageConfig) -> Wanted:
     if security.HasField("run_as_group"):
         group = str(security.run_as_group.value)
     merge = security.supplemental_groups_policy == cri.Merge
-    return Wanted(user, group, tuple(security.supplemental_groups), merge)
+    return UserRequest(user, group, tuple(security.supplemental_groups), merge)
 
 
 def environment(
@@ -185,7 +185,7 @@ def _process(
     ambient = capabilities.parse(requested.add_ambient_capabilities, f"{field}.add_ambient_capabilities")
     held = capabilities.mask(names | ambient) & available
     raised = capabilities.mask(ambient) & available
-    unset = extensions.trusted(sandbox, config.annotations, extensions.UNSET_ENV).split("=")
+    unset = extensions.trusted_annotation(sandbox, config.annotations, extensions.UNSET_ENV).split("=")
     return {
         "args": command_of(config, image),
         "env": environment(config, image, user, sandbox.hostname, unset),
@@ -240,7 +240,7 @@ def _pid_mode(options: cri.NamespaceOption, pod: cri.NamespaceOption) -> PidMode
 
 
 def _mounts(
-    config: cri.ContainerConfig, paths: Places, readonly_root: bool, submounts: Mapping[str, str]
+    config: cri.ContainerConfig, paths: HostPaths, readonly_root: bool, submounts: Mapping[str, str]
 ) -> list[Mount]:
     requested = [
         _image_mount(mount, index, paths)
@@ -262,7 +262,7 @@ def _row(source: str, target: str, readonly: bool) -> Mount:
     }
 
 
-def _image_mount(mount: cri.Mount, index: int, paths: Places) -> Mount:
+def _image_mount(mount: cri.Mount, index: int, paths: HostPaths) -> Mount:
     """A mount whose source is an image: its layers, and the sub-path in them. Raises InvalidConfig."""
     layers = paths.volumes[mount.image.image_ref]
     if mount.image_sub_path and not exists_in_layers(layers, mount.image_sub_path):
@@ -386,7 +386,7 @@ _LIMIT_FIELDS = {
 }
 
 
-def refused_limit(err: CgroupError) -> CgroupError | InvalidConfig:
+def limit_error(err: CgroupError) -> CgroupError | InvalidConfig:
     """The error to raise for a failed cgroup: InvalidConfig with the field that the kernel refused, else ``err``."""
     file = Path(err.filename or "").name
     if file.startswith("hugetlb.") and err.errno == errno.ENOENT:

@@ -7,15 +7,15 @@ from dataclasses import replace
 from pathlib import Path
 
 from cri_runtime.cgroups import Usage
-from cri_runtime.pod.layers import Layers
-from cri_runtime.pod.world import Container, Sandbox, World
+from cri_runtime.pod.layers import LayerUsage
+from cri_runtime.pod.world import Container, RuntimeState, Sandbox
 from protos.cri import runtime_pb2 as cri
 
 
 class Stats:
     """Reads the usage from cgroups, writable layers and network devices."""
 
-    def __init__(self, runtime: World, layers: Layers) -> None:
+    def __init__(self, runtime: RuntimeState, layers: LayerUsage) -> None:
         self._runtime = runtime
         self._layers = layers
 

@@ -28,7 +28,7 @@ class User:
 
 
 @dataclass(frozen=True)
-class Wanted:
+class UserRequest:
     """The requested user: ``user`` and ``group`` are names or numbers, empty for none; ``groups`` are supplemental;
     ``merge`` adds the user's groups from the image's /etc/group."""
 
@@ -38,7 +38,7 @@ class Wanted:
     merge: bool = True
 
 
-def resolve(requested: Wanted, passwd: str, group: str) -> User:
+def resolve(requested: UserRequest, passwd: str, group: str) -> User:
     """Resolve the user with the text of /etc/passwd and /etc/group. Pure. Raises InvalidConfig for an unknown name or a
     number out of range."""
     name = requested.user or "0"

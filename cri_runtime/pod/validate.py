@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any
 
 from cri_runtime.pod.errors import InvalidConfig
-from cri_runtime.pod.extensions import has_nodes_name
+from cri_runtime.pod.extensions import uses_node_hostname
 from cri_runtime.pod.users import ID_MAX
 from knarr.linux.rights import RIGHTS
 from protos.cri import runtime_pb2 as cri
@@ -39,7 +39,7 @@ def validate_sandbox(config: cri.PodSandboxConfig, handler: str, handlers: Itera
     options = config.linux.security_context.namespace_options
     _validate_namespaces(options, "config.linux.security_context.namespace_options")
     for name in config.linux.sysctls:
-        if name != "kernel.domainname" or has_nodes_name(config):
+        if name != "kernel.domainname" or uses_node_hostname(config):
             _validate_sysctl(name, options)
     for index, mapping in enumerate(config.port_mappings):
         _validate_port_mapping(mapping, f"config.port_mappings[{index}]")

@@ -14,7 +14,7 @@ from cri_runtime.images.manifest import ImageConfig
 from cri_runtime.linux.process import bounding_set
 from cri_runtime.network.errors import NetworkError
 from cri_runtime.network.types import HostNetwork, Network
-from cri_runtime.pod.ancestors import Ancestors
+from cri_runtime.pod.ancestors import CgroupParents
 from cri_runtime.pod.apparmor import AppArmor
 from cri_runtime.pod.client import Supervisor, Zygote
 from cri_runtime.pod.errors import AmbiguousId, NotFound, PodError, SupervisorGone
@@ -112,7 +112,7 @@ class Sandbox:
 
 
 @dataclass
-class World:
+class RuntimeState:
     """All pods of a node, and what operations on them need."""
 
     root: Path
@@ -124,7 +124,7 @@ class World:
     zygote: Zygote
     cgroup_parent: str = field(init=False)
     """The cgroup parent of pods that name none. Only this ``root`` uses it, so it can be removed with the last pod."""
-    ancestors: Ancestors = field(init=False)
+    ancestors: CgroupParents = field(init=False)
     events: Events = field(default_factory=Events)
     hooks: Hooks = field(default_factory=Hooks)
     sandboxes: dict[str, Sandbox] = field(default_factory=dict)
@@ -148,7 +148,7 @@ class World:
     def __post_init__(self) -> None:
         self.cgroup_parent = f"/knarr-{hashlib.sha256(os.fsencode(self.root)).hexdigest()[:8]}"
         self.state = self.state.resolve()  # the shim follows no links
-        self.ancestors = Ancestors(self.state, self.cgroups)
+        self.ancestors = CgroupParents(self.state, self.cgroups)
 
     def spawn(self, work: Coroutine[Any, Any, None]) -> "asyncio.Task[None] | None":
         """Run ``work`` in the background; returns None, without running it, if the daemon does not run. Errors are

@@ -12,8 +12,8 @@ from cri_runtime.images.digest import Digest
 from cri_runtime.images.errors import ContentMismatch, InvalidDigest, RegistryError
 from cri_runtime.images.manifest import MANIFEST_BYTES_MAX, OCI_INDEX, Descriptor
 from cri_runtime.registry import errors
-from cri_runtime.registry.manifests import Reading, read_manifest, referrers_index
-from cri_runtime.registry.measures import Measures
+from cri_runtime.registry.manifests import ManifestInfo, read_manifest, referrers_index
+from cri_runtime.registry.measures import RegistryMetrics
 from cri_runtime.registry.mirror import Mirror
 from cri_runtime.registry.repositories import Repositories, Repository, is_tag
 from cri_runtime.registry.uploads import Upload, Uploads
@@ -54,7 +54,7 @@ class Registry:
 
     def app(self) -> web.Application:
         """The aiohttp application with its routes."""
-        metrics = Measures()
+        metrics = RegistryMetrics()
         middlewares = [metrics.measure, _handle_errors, *([self._authenticate] if self._users else []), self._guard]
         app = web.Application(middlewares=middlewares, client_max_size=MANIFEST_BYTES_MAX + 1)
         name = "/v2/{name:.+}"
@@ -124,7 +124,7 @@ class Registry:
         if not repository.has_blob(digest):
             return await self._mirrored_blob(request, repository, digest, headers)
         if request.method == "HEAD":
-            repository.wish_blob(digest)
+            repository.touch_blob(digest)
         return web.FileResponse(self._blobs.path(digest), headers=headers)
 
     async def _mirrored_blob(
@@ -280,7 +280,7 @@ class Registry:
         log.info("manifest pushed", extra={"repository": repository.name, "reference": reference, "digest": digest})
         return web.Response(status=201, headers=headers)
 
-    def _check_references(self, repository: Repository, manifest: Reading) -> None:
+    def _check_references(self, repository: Repository, manifest: ManifestInfo) -> None:
         for digest in manifest.blobs:
             if not repository.has_blob(digest):
                 raise errors.manifest_blob_unknown(digest)

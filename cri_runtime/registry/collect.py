@@ -18,7 +18,7 @@ from dataclasses import dataclass
 from cri_runtime.images.digest import Digest
 from cri_runtime.images.errors import ImageError
 from cri_runtime.registry.errors import RegistryRefusal
-from cri_runtime.registry.manifests import Reading, read_manifest
+from cri_runtime.registry.manifests import ManifestInfo, read_manifest
 from cri_runtime.registry.repositories import Repositories, Repository
 
 log = logging.getLogger(__name__)
@@ -36,7 +36,7 @@ class Policy:
 
 
 @dataclass(frozen=True)
-class Collected:
+class CollectionResult:
     """The numbers of removed manifests and blob links, and the bytes freed."""
 
     manifests: int = 0
@@ -50,7 +50,7 @@ class Collector:
     def __init__(self, repositories: Repositories, policy: Policy) -> None:
         self._repositories = repositories
         self._policy = policy
-        self._manifests: dict[Digest, Reading] = {}
+        self._manifests: dict[Digest, ManifestInfo] = {}
 
     async def run(self) -> None:
         """Collect at every interval until cancelled. Return at once if the interval is 0."""
@@ -58,7 +58,7 @@ class Collector:
             await asyncio.sleep(self._policy.interval_s)
             await self.collect()
 
-    async def collect(self) -> Collected:
+    async def collect(self) -> CollectionResult:
         """Collect once. Raises OSError."""
         manifests = links = 0
         async with self._repositories.sweeping() as sweep:
@@ -72,7 +72,7 @@ class Collector:
                 manifests, links = manifests + removed[0], links + removed[1]
             freed = await asyncio.to_thread(sweep)
         self._manifests.clear()
-        collected = Collected(manifests, links, freed)
+        collected = CollectionResult(manifests, links, freed)
         log.info("garbage collected", extra=vars(collected))
         return collected
 
@@ -91,14 +91,14 @@ class Collector:
         unused = [d for d in repository.blobs() if d not in used and repository.blob_time(d) < before]
         return dropped, sum(repository.unlink_blob(digest) for digest in unused)
 
-    def _read(self, repository: Repository, digest: Digest) -> Reading:
+    def _read(self, repository: Repository, digest: Digest) -> ManifestInfo:
         if digest not in self._manifests:
             data = self._repositories.blobs.read(digest)
             self._manifests[digest] = read_manifest(data, repository.media_type(digest))
         return self._manifests[digest]
 
 
-def _reachable(repository: Repository, manifests: dict[Digest, Reading]) -> set[Digest]:
+def _reachable(repository: Repository, manifests: dict[Digest, ManifestInfo]) -> set[Digest]:
     """Manifests that have a tag, are in a reachable index, or are referrers of a reachable manifest."""
     referrers: dict[Digest, list[Digest]] = {}
     for digest, manifest in manifests.items():

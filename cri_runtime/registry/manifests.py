@@ -26,7 +26,7 @@ _MEDIA_TYPE = re.compile(r"[\w!#$&^.+-]+/[\w!#$&^.+-]+\Z", re.ASCII)
 
 
 @dataclass(frozen=True)
-class Reading:
+class ManifestInfo:
     """The parts of a manifest or index that the registry needs."""
 
     media_type: str
@@ -38,7 +38,7 @@ class Reading:
     annotations: dict[str, str] = field(default_factory=dict)
 
 
-def read_manifest(data: bytes, content_type: str) -> Reading:
+def read_manifest(data: bytes, content_type: str) -> ManifestInfo:
     """Read a manifest. Raises MANIFEST_INVALID and SIZE_INVALID."""
     if len(data) > MANIFEST_BYTES_MAX:
         raise errors.size_invalid(f"a manifest must not exceed {MANIFEST_BYTES_MAX} bytes")
@@ -59,10 +59,10 @@ def read_manifest(data: bytes, content_type: str) -> Reading:
         raise errors.manifest_invalid(str(err)) from err
 
 
-def _read(body: dict[str, Any], media_type: str) -> Reading:
+def _read(body: dict[str, Any], media_type: str) -> ManifestInfo:
     config = body.get("config")
     artifact_type = body.get("artifactType") or (config.get("mediaType") if isinstance(config, dict) else "") or ""
-    return Reading(
+    return ManifestInfo(
         media_type,
         tuple(_blobs(body)) if media_type not in INDEXES else (),
         tuple(d.digest for d in map(parse_descriptor, list_in(body, "manifests"))),

@@ -24,7 +24,7 @@ HANDLERS = {
 BUCKETS_S = (0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 25.0, 60.0)
 
 
-class Measures:
+class RegistryMetrics:
     """Counts and times the requests of an application."""
 
     def __init__(self) -> None:

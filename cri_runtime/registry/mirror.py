@@ -20,7 +20,7 @@ from typing import BinaryIO
 import aiohttp
 
 from cri_runtime.images.blobs import BlobWriter
-from cri_runtime.images.bodies import encoding_of, unwrapped
+from cri_runtime.images.bodies import decompress, encoding_of
 from cri_runtime.images.digest import Digest
 from cri_runtime.images.errors import ContentMismatch, ImageError, NotInRegistry, RegistryUnavailable
 from cri_runtime.images.hosts import Endpoint
@@ -207,7 +207,7 @@ class Mirror:
                     # whether to decompress the body, so readers get nothing before all of it has arrived.
                     if not writer.has(digest):
                         content = writers.enter_context(self._repositories.blobs.writer(digest.algorithm))
-                        async for piece in unwrapped(_read_chunks(writer.path), encoding_of(response)):
+                        async for piece in decompress(_read_chunks(writer.path), encoding_of(response)):
                             await asyncio.to_thread(content.write, piece)
                         writer = content
                     started.set_result(Download(writer.size, writer))

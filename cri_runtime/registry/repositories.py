@@ -28,7 +28,7 @@ from cri_runtime.images.digest import Digest
 from cri_runtime.images.errors import InvalidDigest
 from cri_runtime.images.locks import KeyedLocks
 from cri_runtime.registry import errors
-from knarr.files import SHARED_DRAFT_PREFIX, make_directory, replace_file, sync_directory
+from knarr.files import SHARED_TEMP_PREFIX, make_directory, replace_file, sync_directory
 
 _COMPONENT = r"[a-z0-9]+(?:(?:\.|_|__|-+)[a-z0-9]+)*"
 _NAME = re.compile(rf"{_COMPONENT}(?:/{_COMPONENT})*\Z")
@@ -138,7 +138,7 @@ class Repository:
         """Remove a blob from the repository. Return whether it existed."""
         return _unlink(self._path / "_blobs" / digest)
 
-    def wish_blob(self, digest: Digest) -> None:
+    def touch_blob(self, digest: Digest) -> None:
         """Restart the grace period of a blob, because a client has requested it and relies on it."""
         path = self._path / "_blobs" / digest
         if path.exists():
@@ -249,7 +249,7 @@ def _maybe_digest(text: str) -> Digest | None:
 
 def _names(path: Path) -> list[str]:
     try:
-        return [child.name for child in path.iterdir() if not child.name.startswith(SHARED_DRAFT_PREFIX)]
+        return [child.name for child in path.iterdir() if not child.name.startswith(SHARED_TEMP_PREFIX)]
     except FileNotFoundError:
         return []
 

@@ -65,12 +65,12 @@ async def running(root: Path, listen: str, options: Options | None = None) -> As
     At the end of the block, running requests may finish. Raises ListenError, CertificateError, UsersFileError, and
     OSError if ``root`` cannot be used.
     """
-    async with opened(root, listen, options or Options()) as (address, _):
+    async with open_registry(root, listen, options or Options()) as (address, _):
         yield address
 
 
 @asynccontextmanager
-async def opened(root: Path, listen: str, options: Options) -> AsyncIterator[tuple[str, Collector]]:
+async def open_registry(root: Path, listen: str, options: Options) -> AsyncIterator[tuple[str, Collector]]:
     """As :func:`running`, but also return the garbage collector."""
     host, port = split_address(listen)
     tls = _tls(options)
@@ -142,7 +142,7 @@ async def serve(root: Path, listen: str, options: Options | None = None) -> None
     """
     collect_requested = asyncio.Event()
     asyncio.get_running_loop().add_signal_handler(signal.SIGUSR1, collect_requested.set)
-    async with opened(root, listen, options or Options()) as (address, collector):
+    async with open_registry(root, listen, options or Options()) as (address, collector):
         log.info("serving", extra={"address": address, "root": str(root)})
         while True:
             await collect_requested.wait()

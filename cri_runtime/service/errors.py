@@ -14,9 +14,9 @@ from cri_runtime.network.errors import NetworkError
 from cri_runtime.pod import errors
 from cri_runtime.pod.events import Lagging
 from cri_runtime.service.streaming import TooManyPending
-from knarr.redaction import redacted
+from knarr.redaction import redact
 
-WIRE: dict[type[Exception], grpc.StatusCode] = {
+STATUS_CODES: dict[type[Exception], grpc.StatusCode] = {
     errors.NotFound: grpc.StatusCode.NOT_FOUND,
     errors.AmbiguousId: grpc.StatusCode.INVALID_ARGUMENT,
     errors.InvalidConfig: grpc.StatusCode.INVALID_ARGUMENT,
@@ -40,18 +40,18 @@ WIRE: dict[type[Exception], grpc.StatusCode] = {
 }
 """The first class in an error's method resolution order decides."""
 
-HANDLED = tuple(WIRE)
+HANDLED = tuple(STATUS_CODES)
 
 
 def code_of(err: Exception) -> grpc.StatusCode:
     """The status code of an error in STATUS_CODES."""
-    return next(WIRE[kind] for kind in type(err).__mro__ if kind in WIRE)
+    return next(STATUS_CODES[kind] for kind in type(err).__mro__ if kind in STATUS_CODES)
 
 
 Handler = TypeVar("Handler", bound=Callable[..., Awaitable[Any] | AsyncIterator[Any]])
 
 
-def translated(handler: Handler) -> Handler:
+def translate_errors(handler: Handler) -> Handler:
     """Decorate an RPC method: the errors in STATUS_CODES abort the call with their code and text."""
     if isasyncgenfunction(handler):
 
@@ -61,7 +61,7 @@ def translated(handler: Handler) -> Handler:
                 async for message in handler(self, request, context):
                     yield message
             except HANDLED as err:
-                await context.abort(code_of(err), redacted(str(err)))
+                await context.abort(code_of(err), redact(str(err)))
 
         return stream  # type: ignore[return-value]
 
@@ -70,6 +70,6 @@ def translated(handler: Handler) -> Handler:
         try:
             return await handler(self, request, context)  # type: ignore[misc]
         except HANDLED as err:
-            await context.abort(code_of(err), redacted(str(err)))
+            await context.abort(code_of(err), redact(str(err)))
 
     return unary  # type: ignore[return-value]

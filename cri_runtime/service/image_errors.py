@@ -40,12 +40,12 @@ def status_of(err: Exception) -> tuple[grpc.StatusCode, str]:
     return next(code for kind, code in _STATUS_CODES if isinstance(err, kind)), str(err)
 
 
-def answers(handler: F) -> F:
+def translate_image_errors(handler: F) -> F:
     """Decorate an rpc of ``knarr.images.v1.Images``."""
     return _translate(handler, cri=False)
 
 
-def answers_cri(handler: F) -> F:
+def translate_cri_errors(handler: F) -> F:
     """Decorate a CRI rpc: for an unavailable registry it returns code UNKNOWN with the prefix that kubelets expect."""
     return _translate(handler, cri=True)
 

@@ -15,7 +15,7 @@ from cri_runtime.images.image import Image
 from cri_runtime.images.pull import Puller
 from cri_runtime.images.store import ImageStore
 from cri_runtime.images.workloads import WorkloadImages
-from cri_runtime.service.image_errors import answers_cri
+from cri_runtime.service.image_errors import translate_cri_errors
 from protos.cri import runtime_pb2 as pb
 from protos.cri import runtime_pb2_grpc
 
@@ -37,14 +37,14 @@ class ImageService(runtime_pb2_grpc.ImageServiceServicer):
         self._puller = puller
         self._cache = cache
 
-    @answers_cri
+    @translate_cri_errors
     async def ListImages(
         self, request: pb.ListImagesRequest, context: grpc.aio.ServicerContext
     ) -> pb.ListImagesResponse:
         """List all images, or the one that the filter names."""
         return pb.ListImagesResponse(images=self._select(request.filter))
 
-    @answers_cri
+    @translate_cri_errors
     async def StreamImages(self, request: pb.StreamImagesRequest, context: grpc.aio.ServicerContext) -> None:
         """Like ListImages, in batches."""
         images = self._select(request.filter)
@@ -72,24 +72,24 @@ class ImageService(runtime_pb2_grpc.ImageServiceServicer):
         except ImageNotFound:
             return None
 
-    @answers_cri
+    @translate_cri_errors
     async def ImageStatus(
         self, request: pb.ImageStatusRequest, context: grpc.aio.ServicerContext
     ) -> pb.ImageStatusResponse:
         """Return one image by any of its names. If it is not on the node, succeed without an image."""
-        image = self._find(_named(request.image))
+        image = self._find(_require_name(request.image))
         if image is None:
             return pb.ImageStatusResponse()
         info = {"info": _details(self._store, image)} if request.verbose else {}
         return pb.ImageStatusResponse(image=self._messages([image])[0], info=info)
 
-    @answers_cri
+    @translate_cri_errors
     async def PullImage(self, request: pb.PullImageRequest, context: grpc.aio.ServicerContext) -> pb.PullImageResponse:
         """Pull; returns the image's id."""
-        image = await self._puller.pull(_named(request.image), auth=_auth(request.auth))
+        image = await self._puller.pull(_require_name(request.image), auth=_auth(request.auth))
         return pb.PullImageResponse(image_ref=image.id)
 
-    @answers_cri
+    @translate_cri_errors
     async def RemoveImage(
         self, request: pb.RemoveImageRequest, context: grpc.aio.ServicerContext
     ) -> pb.RemoveImageResponse:
@@ -97,7 +97,7 @@ class ImageService(runtime_pb2_grpc.ImageServiceServicer):
 
         CRI clients remove images to free disk space. So also remove build cache entries that no other image uses.
         """
-        image = self._find(_named(request.image))
+        image = self._find(_require_name(request.image))
         if image is not None:
             others = [other for other in self._store.images() if other.id != image.id]
             if self._cache is not None:
@@ -106,7 +106,7 @@ class ImageService(runtime_pb2_grpc.ImageServiceServicer):
             await self._store.remove_image(image)
         return pb.RemoveImageResponse()
 
-    @answers_cri
+    @translate_cri_errors
     async def ImageFsInfo(
         self, request: pb.ImageFsInfoRequest, context: grpc.aio.ServicerContext
     ) -> pb.ImageFsInfoResponse:
@@ -141,7 +141,7 @@ def to_message(image: Image) -> pb.Image:
     return message
 
 
-def _named(spec: pb.ImageSpec) -> str:
+def _require_name(spec: pb.ImageSpec) -> str:
     if not spec.image:
         raise ImageInputError("image.image is empty: specify a name or an id")
     return spec.image

@@ -28,7 +28,7 @@ from cri_runtime.images.reference import parse
 from cri_runtime.images.store import ImageStore
 from cri_runtime.images.transfer import Progress
 from cri_runtime.images.workloads import WorkloadImages
-from cri_runtime.service.image_errors import answers
+from cri_runtime.service.image_errors import translate_image_errors
 from cri_runtime.service.progress import Offer, stream_progress
 from cri_runtime.service.streaming import TOKEN_TTL_S, StreamingServer
 from protos.knarr import images_pb2 as pb
@@ -57,7 +57,7 @@ class Images(images_pb2_grpc.ImagesServicer):
         self._builder = builder
         self._streaming = streaming
 
-    @answers
+    @translate_image_errors
     async def List(self, request: pb.ListRequest, context: grpc.aio.ServicerContext) -> pb.ListResponse:
         """List images, newest first; with a reference only those of that repository, tag or digest."""
         images = [self._message(image) for image in self._store.images()]
@@ -66,7 +66,7 @@ class Images(images_pb2_grpc.ImagesServicer):
             images = [narrowed for image in images if (narrowed := _narrow(image, request.reference))]
         return pb.ListResponse(images=images)
 
-    @answers
+    @translate_image_errors
     async def Inspect(self, request: pb.InspectRequest, context: grpc.aio.ServicerContext) -> pb.InspectResponse:
         """Return an image's stored config and manifest."""
         artifact = self._store.maybe_artifact(request.image)
@@ -84,7 +84,7 @@ class Images(images_pb2_grpc.ImagesServicer):
             target_size_bytes=top.size,
         )
 
-    @answers
+    @translate_image_errors
     async def History(self, request: pb.HistoryRequest, context: grpc.aio.ServicerContext) -> pb.HistoryResponse:
         """Return the command that created each layer, newest first."""
         image = self._store.get(request.image)
@@ -97,13 +97,13 @@ class Images(images_pb2_grpc.ImagesServicer):
             entries[-1].id = image.id
         return pb.HistoryResponse(entries=reversed(entries))
 
-    @answers
+    @translate_image_errors
     async def Tag(self, request: pb.TagRequest, context: grpc.aio.ServicerContext) -> pb.TagResponse:
         """Add a name to an image."""
         await self._store.tag(request.source, request.target)
         return pb.TagResponse()
 
-    @answers
+    @translate_image_errors
     async def Remove(self, request: pb.RemoveRequest, context: grpc.aio.ServicerContext) -> pb.RemoveResponse:
         """Remove a name, and with the last name the image."""
         store = self._store
@@ -112,7 +112,7 @@ class Images(images_pb2_grpc.ImagesServicer):
             await self._builder.cache_limit.enforce()
         return pb.RemoveResponse(untagged=removal.untagged, deleted=removal.deleted)
 
-    @answers
+    @translate_image_errors
     async def Prune(self, request: pb.PruneRequest, context: grpc.aio.ServicerContext) -> pb.PruneResponse:
         """Remove nameless or unused images, the build cache, and unreferenced content."""
         mounts, entries = 0, frozenset(request.cache_entries)
@@ -129,20 +129,20 @@ class Images(images_pb2_grpc.ImagesServicer):
         freed = removal.freed_bytes + mounts + await self._builder.cache_limit.enforce()
         return pb.PruneResponse(deleted=[*removal.untagged, *removal.deleted], freed_bytes=freed)
 
-    @answers
+    @translate_image_errors
     async def Keep(self, request: pb.KeepRequest, context: grpc.aio.ServicerContext) -> pb.KeepResponse:
         """Record which images the cluster's workloads name."""
         await self._workloads.report(request.images, request.prune)
         return pb.KeepResponse()
 
-    @answers
+    @translate_image_errors
     async def WatchPrunes(self, request: pb.WatchPrunesRequest, context: grpc.aio.ServicerContext) -> None:
         """Ask the kubelet for a call of Keep before each prune."""
         async with aclosing(self._workloads.prunes()) as prunes:
             async for number in prunes:
                 await context.write(pb.PendingPrune(number=number))
 
-    @answers
+    @translate_image_errors
     async def ListBuildCache(
         self, request: pb.ListBuildCacheRequest, context: grpc.aio.ServicerContext
     ) -> pb.ListBuildCacheResponse:
@@ -157,7 +157,7 @@ class Images(images_pb2_grpc.ImagesServicer):
             response.entries.add(id=name, is_mount=True, size_bytes=size, used_s=int(used_s))
         return response
 
-    @answers
+    @translate_image_errors
     async def Pull(self, request: pb.PullRequest, context: grpc.aio.ServicerContext) -> None:
         """Pull an image. Streams the progress per layer; the last message has the id."""
         platform = Platform.parse(request.platform) if request.platform else None
@@ -178,7 +178,7 @@ class Images(images_pb2_grpc.ImagesServicer):
 
         await stream_progress(context, operation)
 
-    @answers
+    @translate_image_errors
     async def Push(self, request: pb.PushRequest, context: grpc.aio.ServicerContext) -> None:
         """Push an image. Streams the progress per layer; the last message has the manifest's digest."""
 
@@ -189,7 +189,7 @@ class Images(images_pb2_grpc.ImagesServicer):
 
         await stream_progress(context, operation)
 
-    @answers
+    @translate_image_errors
     async def CheckLogin(
         self, request: pb.CheckLoginRequest, context: grpc.aio.ServicerContext
     ) -> pb.CheckLoginResponse:
@@ -197,7 +197,7 @@ class Images(images_pb2_grpc.ImagesServicer):
         await self._puller.check_login(request.registry, _login(request.auth))
         return pb.CheckLoginResponse()
 
-    @answers
+    @translate_image_errors
     async def Referrers(self, request: pb.ReferrersRequest, context: grpc.aio.ServicerContext) -> pb.ReferrersResponse:
         """List the referrers of an image or artifact (signatures, SBOMs) on this node or in the registry."""
         if request.remote:
@@ -206,7 +206,7 @@ class Images(images_pb2_grpc.ImagesServicer):
             descriptors = self._store.referrers(request.image, request.artifact_type)
         return pb.ReferrersResponse(referrers=map(_referrer, descriptors))
 
-    @answers
+    @translate_image_errors
     async def Build(self, requests: AsyncIterator[pb.BuildRequest], context: grpc.aio.ServicerContext) -> None:
         """Build an image. Streams a line per step; the last message has the id."""
         first = await anext(aiter(requests), pb.BuildRequest())
@@ -254,7 +254,7 @@ class Images(images_pb2_grpc.ImagesServicer):
 
         return replace(request, on_error=on_error)
 
-    @answers
+    @translate_image_errors
     async def FromHost(self, request: pb.FromHostRequest, context: grpc.aio.ServicerContext) -> None:
         """Create an image from programs of this host. The last message has the id."""
 
@@ -271,7 +271,7 @@ class Images(images_pb2_grpc.ImagesServicer):
 
         await stream_progress(context, operation)
 
-    @answers
+    @translate_image_errors
     async def Save(self, request: pb.SaveRequest, context: grpc.aio.ServicerContext) -> None:
         """Save images as an archive, sent in chunks."""
         if not request.images:
@@ -279,13 +279,13 @@ class Images(images_pb2_grpc.ImagesServicer):
         docker = request.format == pb.SaveRequest.DOCKER_ARCHIVE
         if docker and request.referrers:
             raise ImageInputError("a docker archive cannot hold referrers: save an OCI archive or layout")
-        selected = archive.choose(self._store, request.images, request.referrers)
+        selected = archive.select_for_save(self._store, request.images, request.referrers)
         async with self._store.holding(digest for named in selected for digest in named.digests):
             chunks = archive.save(self._store, selected, docker)
             while data := await asyncio.to_thread(_read_batch, chunks):
                 await context.write(pb.Chunk(data=data))
 
-    @answers
+    @translate_image_errors
     async def Export(self, request: pb.ExportRequest, context: grpc.aio.ServicerContext) -> None:
         """Export an image's merged root file system, sent in chunks."""
         image = self._store.get(request.image)
@@ -294,7 +294,7 @@ class Images(images_pb2_grpc.ImagesServicer):
             while data := await asyncio.to_thread(_read_batch, chunks):
                 await context.write(pb.Chunk(data=data))
 
-    @answers
+    @translate_image_errors
     async def Load(self, requests: AsyncIterator[pb.Chunk], context: grpc.aio.ServicerContext) -> pb.LoadResponse:
         """Load an archive, and return the names of its images."""
         scratch = self._store.blobs.scratch()
@@ -304,7 +304,7 @@ class Images(images_pb2_grpc.ImagesServicer):
         finally:
             scratch.unlink(missing_ok=True)
 
-    @answers
+    @translate_image_errors
     async def Commit(self, request: pb.CommitRequest, context: grpc.aio.ServicerContext) -> pb.Image:
         """Create an image from the changes of a container."""
         upper, new = Path(request.upper), _new_image(request.image)
@@ -312,7 +312,7 @@ class Images(images_pb2_grpc.ImagesServicer):
             raise ImageInputError("upper must be the absolute path of a container's upper directory")
         return self._message(await commit(self._store, request.base, upper, request.mount_points, request.config, new))
 
-    @answers
+    @translate_image_errors
     async def Import(self, requests: AsyncIterator[pb.ImportRequest], context: grpc.aio.ServicerContext) -> pb.Image:
         """Create an image from an archive of files."""
         first = await anext(aiter(requests), pb.ImportRequest())
@@ -329,7 +329,7 @@ class Images(images_pb2_grpc.ImagesServicer):
         finally:
             scratch.unlink(missing_ok=True)
 
-    @answers
+    @translate_image_errors
     async def Resolve(self, request: pb.RemoteRequest, context: grpc.aio.ServicerContext) -> pb.ResolveResponse:
         """Ask a registry what a name refers to."""
         target, platforms = await self._puller.resolve(request.image, _auth(request))
@@ -337,7 +337,7 @@ class Images(images_pb2_grpc.ImagesServicer):
             media_type=target.media_type, digest=target.digest, size_bytes=target.size, platforms=map(str, platforms)
         )
 
-    @answers
+    @translate_image_errors
     async def ListTags(self, request: pb.RemoteRequest, context: grpc.aio.ServicerContext) -> pb.ListTagsResponse:
         """List the tags of a repository in its registry."""
         return pb.ListTagsResponse(tags=await self._puller.tags(request.image, _auth(request)))

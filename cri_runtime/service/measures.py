@@ -8,7 +8,7 @@ import grpc
 
 from knarr.metrics import Histogram, Text
 from knarr.rpc import http2
-from knarr.rpc.measured import methods_of, tell_calls
+from knarr.rpc.measured import add_call_metrics, methods_of
 from protos.cri import runtime_pb2 as cri
 
 TIMED = {
@@ -31,7 +31,7 @@ PULL = "/runtime.v1.ImageService/PullImage"
 Call = Callable[[Any, Any], Awaitable[Any]]
 
 
-class Measures:
+class RuntimeMetrics:
     """Durations of successful calls. The gRPC server counts all calls."""
 
     def __init__(self) -> None:
@@ -54,9 +54,9 @@ class Measures:
         help_text = "Image pulls by their outcome."
         text.counter("containerd_cri_image_pulls_total", help_text, succeeded, status="success")
         text.counter("containerd_cri_image_pulls_total", help_text, sum(pulls) - succeeded, status="failure")
-        in_flight = server.under_way()[PULL]
+        in_flight = server.in_flight()[PULL]
         text.gauge("containerd_cri_in_progress_image_pulls_total", "Image pulls in progress.", in_flight)
-        tell_calls(text, server, self._methods)
+        add_call_metrics(text, server, self._methods)
 
 
 def _timed(call: Call, durations: Histogram) -> Call:

@@ -6,8 +6,8 @@ import grpc
 
 from cri_runtime.pod.resources import limit_pod
 from cri_runtime.pod.sandboxes import Sandboxes
-from cri_runtime.pod.world import World
-from cri_runtime.service.errors import translated
+from cri_runtime.pod.world import RuntimeState
+from cri_runtime.service.errors import translate_errors
 from protos.knarr import pods_pb2
 from protos.knarr.pods_pb2_grpc import PodsServicer
 
@@ -15,10 +15,10 @@ from protos.knarr.pods_pb2_grpc import PodsServicer
 class PodsService(PodsServicer):
     """``knarr.pods.v1.Pods``, see pods.proto."""
 
-    def __init__(self, runtime: World, sandboxes: Sandboxes) -> None:
+    def __init__(self, runtime: RuntimeState, sandboxes: Sandboxes) -> None:
         self._runtime, self._sandboxes = runtime, sandboxes
 
-    @translated
+    @translate_errors
     async def SetNetwork(
         self, request: pods_pb2.SetNetworkRequest, context: grpc.aio.ServicerContext
     ) -> pods_pb2.SetNetworkResponse:
@@ -26,7 +26,7 @@ class PodsService(PodsServicer):
         work = self._sandboxes.set_network(request.pod_sandbox_id, request.is_attached, request.port_mappings)
         return pods_pb2.SetNetworkResponse(ips=await asyncio.shield(work))
 
-    @translated
+    @translate_errors
     async def SetLimits(
         self, request: pods_pb2.SetLimitsRequest, context: grpc.aio.ServicerContext
     ) -> pods_pb2.SetLimitsResponse:

@@ -18,15 +18,15 @@ from cri_runtime.pod.documents import read_spec
 from cri_runtime.pod.errors import InvalidConfig
 from cri_runtime.pod.events import Kind
 from cri_runtime.pod.execs import Execs, ExecSession
-from cri_runtime.pod.extensions import aftercare, exec_options, is_at_once, terminal_size
-from cri_runtime.pod.layers import Layers
+from cri_runtime.pod.extensions import exec_options, exit_handler_args, is_at_once, terminal_size
+from cri_runtime.pod.layers import LayerUsage
 from cri_runtime.pod.lifecycle import require_ready
 from cri_runtime.pod.resources import update_resources
 from cri_runtime.pod.sandboxes import HANDLERS, Sandboxes
 from cri_runtime.pod.stats import Stats
-from cri_runtime.pod.world import Container, Sandbox, World
+from cri_runtime.pod.world import Container, RuntimeState, Sandbox
 from cri_runtime.service import views
-from cri_runtime.service.errors import translated
+from cri_runtime.service.errors import translate_errors
 from cri_runtime.service.streaming import TOKEN_TTL_S, Opener, Session, StreamingServer
 from knarr.release import VERSION
 from knarr.rpc.serving import unimplemented
@@ -46,15 +46,15 @@ F = TypeVar("F", cri.PodSandboxFilter, cri.ContainerFilter)
 
 
 @dataclass(frozen=True)
-class Parts:
+class Components:
     """The objects that the service calls."""
 
-    runtime: World
+    runtime: RuntimeState
     sandboxes: Sandboxes
     containers: Containers
     execs: Execs
     stats: Stats
-    layers: Layers
+    layers: LayerUsage
     streaming: StreamingServer
     config: dict[str, Any]
     """The daemon's settings, for a verbose Status."""
@@ -64,7 +64,7 @@ class Parts:
 class RuntimeService(RuntimeServiceServicer):
     """See runtime.proto for each rpc."""
 
-    def __init__(self, parts: Parts) -> None:
+    def __init__(self, parts: Components) -> None:
         self._runtime = parts.runtime
         self._sandboxes = parts.sandboxes
         self._containers = parts.containers
@@ -107,7 +107,7 @@ class RuntimeService(RuntimeServiceServicer):
         """Return the cgroup driver that the kubelet must use."""
         return cri.RuntimeConfigResponse(linux=cri.LinuxRuntimeConfiguration(cgroup_driver=cri.CGROUPFS))
 
-    @translated
+    @translate_errors
     async def UpdateRuntimeConfig(
         self, request: cri.UpdateRuntimeConfigRequest, context: grpc.aio.ServicerContext
     ) -> cri.UpdateRuntimeConfigResponse:
@@ -118,16 +118,16 @@ class RuntimeService(RuntimeServiceServicer):
 
     # --- sandboxes
 
-    @translated
+    @translate_errors
     async def RunPodSandbox(
         self, request: cri.RunPodSandboxRequest, context: grpc.aio.ServicerContext
     ) -> cri.RunPodSandboxResponse:
         """Create and start a sandbox."""
-        program = aftercare(context.invocation_metadata() or ())
+        program = exit_handler_args(context.invocation_metadata() or ())
         sandbox_id = await self._sandboxes.run(request.config, request.runtime_handler, program)
         return cri.RunPodSandboxResponse(pod_sandbox_id=sandbox_id)
 
-    @translated
+    @translate_errors
     async def StopPodSandbox(
         self, request: cri.StopPodSandboxRequest, context: grpc.aio.ServicerContext
     ) -> cri.StopPodSandboxResponse:
@@ -135,7 +135,7 @@ class RuntimeService(RuntimeServiceServicer):
         await self._sandboxes.stop(request.pod_sandbox_id)
         return cri.StopPodSandboxResponse()
 
-    @translated
+    @translate_errors
     async def RemovePodSandbox(
         self, request: cri.RemovePodSandboxRequest, context: grpc.aio.ServicerContext
     ) -> cri.RemovePodSandboxResponse:
@@ -143,7 +143,7 @@ class RuntimeService(RuntimeServiceServicer):
         await self._sandboxes.remove(request.pod_sandbox_id)
         return cri.RemovePodSandboxResponse()
 
-    @translated
+    @translate_errors
     async def PodSandboxStatus(
         self, request: cri.PodSandboxStatusRequest, context: grpc.aio.ServicerContext
     ) -> cri.PodSandboxStatusResponse:
@@ -158,14 +158,14 @@ class RuntimeService(RuntimeServiceServicer):
             response.info["info"] = json.dumps({"pid": pid, "state": state, "config": str(sandbox.record.message)})
         return response
 
-    @translated
+    @translate_errors
     async def ListPodSandbox(
         self, request: cri.ListPodSandboxRequest, context: grpc.aio.ServicerContext
     ) -> cri.ListPodSandboxResponse:
         """List sandboxes, stopped ones too."""
         return cri.ListPodSandboxResponse(items=self._sandbox_items(request.filter))
 
-    @translated
+    @translate_errors
     async def StreamPodSandboxes(
         self, request: cri.StreamPodSandboxesRequest, context: grpc.aio.ServicerContext
     ) -> AsyncIterator[cri.StreamPodSandboxesResponse]:
@@ -177,7 +177,7 @@ class RuntimeService(RuntimeServiceServicer):
         items = [views.sandbox_item(sandbox.record) for sandbox in self._runtime.sandboxes.values()]
         return _matching(items, item_filter, views.matches_sandbox)
 
-    @translated
+    @translate_errors
     async def UpdatePodSandboxResources(
         self, request: cri.UpdatePodSandboxResourcesRequest, context: grpc.aio.ServicerContext
     ) -> cri.UpdatePodSandboxResourcesResponse:
@@ -188,7 +188,7 @@ class RuntimeService(RuntimeServiceServicer):
 
     # --- containers
 
-    @translated
+    @translate_errors
     async def CreateContainer(
         self, request: cri.CreateContainerRequest, context: grpc.aio.ServicerContext
     ) -> cri.CreateContainerResponse:
@@ -196,7 +196,7 @@ class RuntimeService(RuntimeServiceServicer):
         container_id = await create_container(self._runtime, request.pod_sandbox_id, request.config)
         return cri.CreateContainerResponse(container_id=container_id)
 
-    @translated
+    @translate_errors
     async def StartContainer(
         self, request: cri.StartContainerRequest, context: grpc.aio.ServicerContext
     ) -> cri.StartContainerResponse:
@@ -205,7 +205,7 @@ class RuntimeService(RuntimeServiceServicer):
         self._sandboxes.prepare_next(request.container_id)
         return cri.StartContainerResponse()
 
-    @translated
+    @translate_errors
     async def StopContainer(
         self, request: cri.StopContainerRequest, context: grpc.aio.ServicerContext
     ) -> cri.StopContainerResponse:
@@ -213,7 +213,7 @@ class RuntimeService(RuntimeServiceServicer):
         await self._containers.stop(request.container_id, request.timeout)
         return cri.StopContainerResponse()
 
-    @translated
+    @translate_errors
     async def RemoveContainer(
         self, request: cri.RemoveContainerRequest, context: grpc.aio.ServicerContext
     ) -> cri.RemoveContainerResponse:
@@ -221,14 +221,14 @@ class RuntimeService(RuntimeServiceServicer):
         await self._containers.remove(request.container_id)
         return cri.RemoveContainerResponse()
 
-    @translated
+    @translate_errors
     async def ListContainers(
         self, request: cri.ListContainersRequest, context: grpc.aio.ServicerContext
     ) -> cri.ListContainersResponse:
         """List containers, exited ones too."""
         return cri.ListContainersResponse(containers=self._container_items(request.filter))
 
-    @translated
+    @translate_errors
     async def StreamContainers(
         self, request: cri.StreamContainersRequest, context: grpc.aio.ServicerContext
     ) -> AsyncIterator[cri.StreamContainersResponse]:
@@ -240,7 +240,7 @@ class RuntimeService(RuntimeServiceServicer):
         items = [views.container_item(container.record) for container in self._runtime.containers.values()]
         return _matching(items, item_filter, views.matches_container)
 
-    @translated
+    @translate_errors
     async def ContainerStatus(
         self, request: cri.ContainerStatusRequest, context: grpc.aio.ServicerContext
     ) -> cri.ContainerStatusResponse:
@@ -257,7 +257,7 @@ class RuntimeService(RuntimeServiceServicer):
             response.info["info"] = json.dumps({**info, "status": asdict(record.status)})
         return response
 
-    @translated
+    @translate_errors
     async def UpdateContainerResources(
         self, request: cri.UpdateContainerResourcesRequest, context: grpc.aio.ServicerContext
     ) -> cri.UpdateContainerResourcesResponse:
@@ -265,7 +265,7 @@ class RuntimeService(RuntimeServiceServicer):
         await update_resources(self._runtime, request.container_id, request.linux)
         return cri.UpdateContainerResourcesResponse()
 
-    @translated
+    @translate_errors
     async def ReopenContainerLog(
         self, request: cri.ReopenContainerLogRequest, context: grpc.aio.ServicerContext
     ) -> cri.ReopenContainerLogResponse:
@@ -275,14 +275,14 @@ class RuntimeService(RuntimeServiceServicer):
 
     # --- commands and streams
 
-    @translated
+    @translate_errors
     async def ExecSync(self, request: cri.ExecSyncRequest, context: grpc.aio.ServicerContext) -> cri.ExecSyncResponse:
         """Run a command to completion."""
         options = exec_options(context.invocation_metadata() or ())
         result = await self._execs.sync(request.container_id, list(request.cmd), request.timeout, options)
         return cri.ExecSyncResponse(stdout=result.stdout, stderr=result.stderr, exit_code=result.exit_code)
 
-    @translated
+    @translate_errors
     async def Exec(self, request: cri.ExecRequest, context: grpc.aio.ServicerContext) -> cri.ExecResponse:
         """Return a URL at which a command runs with streams."""
         streams = _streams(request)
@@ -300,7 +300,7 @@ class RuntimeService(RuntimeServiceServicer):
             return cri.ExecResponse(url=f"{url}#{session.pid}")
         return cri.ExecResponse(url=self._streaming.exec_url(opener, tty=request.tty, **streams))
 
-    @translated
+    @translate_errors
     async def Attach(self, request: cri.AttachRequest, context: grpc.aio.ServicerContext) -> cri.AttachResponse:
         """Return a URL to a container's own streams. A CREATED container can be attached to as well, without stdin."""
         streams = _streams(request)
@@ -315,7 +315,7 @@ class RuntimeService(RuntimeServiceServicer):
             )
         return cri.AttachResponse(url=self._streaming.attach_url(opener, tty=request.tty, **streams))
 
-    @translated
+    @translate_errors
     async def PortForward(
         self, request: cri.PortForwardRequest, context: grpc.aio.ServicerContext
     ) -> cri.PortForwardResponse:
@@ -327,7 +327,7 @@ class RuntimeService(RuntimeServiceServicer):
 
     # --- resource usage and metrics
 
-    @translated
+    @translate_errors
     async def ContainerStats(
         self, request: cri.ContainerStatsRequest, context: grpc.aio.ServicerContext
     ) -> cri.ContainerStatsResponse:
@@ -335,7 +335,7 @@ class RuntimeService(RuntimeServiceServicer):
         container = self._runtime.container(request.container_id)
         return cri.ContainerStatsResponse(stats=await self._stats.container(container))
 
-    @translated
+    @translate_errors
     async def ListContainerStats(
         self, request: cri.ListContainerStatsRequest, context: grpc.aio.ServicerContext
     ) -> cri.ListContainerStatsResponse:
@@ -344,7 +344,7 @@ class RuntimeService(RuntimeServiceServicer):
         stats = await asyncio.gather(*(self._stats.container(container) for container in containers))
         return cri.ListContainerStatsResponse(stats=stats)
 
-    @translated
+    @translate_errors
     async def StreamContainerStats(
         self, request: cri.StreamContainerStatsRequest, context: grpc.aio.ServicerContext
     ) -> AsyncIterator[cri.StreamContainerStatsResponse]:
@@ -365,7 +365,7 @@ class RuntimeService(RuntimeServiceServicer):
             if views.matches_container(views.container_item(c.record), item_filter)
         ]
 
-    @translated
+    @translate_errors
     async def PodSandboxStats(
         self, request: cri.PodSandboxStatsRequest, context: grpc.aio.ServicerContext
     ) -> cri.PodSandboxStatsResponse:
@@ -373,7 +373,7 @@ class RuntimeService(RuntimeServiceServicer):
         sandbox = self._runtime.sandbox(request.pod_sandbox_id)
         return cri.PodSandboxStatsResponse(stats=await self._stats.sandbox(sandbox))
 
-    @translated
+    @translate_errors
     async def ListPodSandboxStats(
         self, request: cri.ListPodSandboxStatsRequest, context: grpc.aio.ServicerContext
     ) -> cri.ListPodSandboxStatsResponse:
@@ -382,7 +382,7 @@ class RuntimeService(RuntimeServiceServicer):
         stats = await asyncio.gather(*(self._stats.sandbox(sandbox) for sandbox in sandboxes))
         return cri.ListPodSandboxStatsResponse(stats=stats)
 
-    @translated
+    @translate_errors
     async def StreamPodSandboxStats(
         self, request: cri.StreamPodSandboxStatsRequest, context: grpc.aio.ServicerContext
     ) -> AsyncIterator[cri.StreamPodSandboxStatsResponse]:
@@ -408,7 +408,7 @@ class RuntimeService(RuntimeServiceServicer):
         """List the metrics that ListPodSandboxMetrics may contain."""
         return cri.ListMetricDescriptorsResponse(descriptors=metrics.descriptors())
 
-    @translated
+    @translate_errors
     async def ListPodSandboxMetrics(
         self, request: cri.ListPodSandboxMetricsRequest, context: grpc.aio.ServicerContext
     ) -> cri.ListPodSandboxMetricsResponse:
@@ -417,7 +417,7 @@ class RuntimeService(RuntimeServiceServicer):
         pods = await asyncio.gather(*(self._metrics.sandbox(pod) for pod in sandboxes))
         return cri.ListPodSandboxMetricsResponse(pod_metrics=pods)
 
-    @translated
+    @translate_errors
     async def StreamPodSandboxMetrics(
         self, request: cri.StreamPodSandboxMetricsRequest, context: grpc.aio.ServicerContext
     ) -> AsyncIterator[cri.StreamPodSandboxMetricsResponse]:
@@ -427,7 +427,7 @@ class RuntimeService(RuntimeServiceServicer):
 
     # --- events
 
-    @translated
+    @translate_errors
     async def GetContainerEvents(
         self, request: cri.GetEventsRequest, context: grpc.aio.ServicerContext
     ) -> AsyncIterator[cri.ContainerEventResponse]:

@@ -83,7 +83,7 @@ def container_status(record: ContainerRecord) -> cri.ContainerStatus:
         started_at=status.started_at,
         finished_at=status.finished_at,
         exit_code=status.exit_code,
-        image=named(config.image),
+        image=with_full_name(config.image),
         image_ref=record.image_ref,
         image_id=record.image_id,
         reason=status.reason,
@@ -100,7 +100,7 @@ def container_status(record: ContainerRecord) -> cri.ContainerStatus:
     return message
 
 
-def named(image: cri.ImageSpec) -> cri.ImageSpec:
+def with_full_name(image: cri.ImageSpec) -> cri.ImageSpec:
     """An image with its full name, if the client passed the user's name for it: kubelets create containers by id."""
     result = cri.ImageSpec()
     result.CopyFrom(image)

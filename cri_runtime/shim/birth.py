@@ -13,7 +13,7 @@ from collections.abc import Callable
 
 from cri_runtime.linux.namespace import clone3, setns
 from cri_runtime.shim import hooks, init, messages, reaper, user, volumes
-from cri_runtime.shim.stages import Failure, Steps, whole
+from cri_runtime.shim.stages import Failure, Steps, complete_error
 from knarr.linux import compat
 from knarr.linux.constants import CLONE_NEWNS, CLONE_NEWPID, TIOCGPTPEER, TIOCSPTLCK, TIOCSWINSZ
 from knarr.linux.paths import Held
@@ -22,9 +22,9 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from cri_runtime.shim.spec import Spec
 
-PATIENCE_S = 10
+SETUP_TIMEOUT_S = 10
 """How long a first process may take to reach its wait. The supervisor can do nothing else meanwhile."""
-GLANCE_US = 100_000
+POLL_INTERVAL_US = 100_000
 """How often the supervisor checks meanwhile whether another process has stopped it."""
 STOPPED = "somebody stopped the first process before its program ran"
 
@@ -40,7 +40,7 @@ def read_spec(directory: str, process: "dict | None" = None, tty: bool = False) 
     return spec
 
 
-def fork(spec: "Spec", fds: init.Given, flags: int = 0) -> tuple:
+def fork(spec: "Spec", fds: init.InitDescriptors, flags: int = 0) -> tuple:
     """Start a process that runs ``init.py``, in the container's cgroup if that is of v2, and in new namespaces for each
     ``CLONE_NEW*`` in ``flags``. Returns its pid and pidfd. Raises OSError."""
     directory = spec["cgroup"]["directory"]
@@ -51,7 +51,7 @@ def fork(spec: "Spec", fds: init.Given, flags: int = 0) -> tuple:
     return pid, pidfd
 
 
-class Newborn:
+class InitProcess:
     """The first process of a container, before its program runs.
 
     ``socket`` is the supervisor's end of the status socket, on which the process reports failures and waits for its
@@ -64,7 +64,7 @@ class Newborn:
         self.ends: list = []
         self.warnings: list = []
         self.socket, self.theirs = status_socket()
-        self.socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVTIMEO, struct.pack("ll", 0, GLANCE_US))
+        self.socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVTIMEO, struct.pack("ll", 0, POLL_INTERVAL_US))
         # Read no more than one BORN message at a time: later reports of the process are for :class:`StatusPipe`.
         self._reader = messages.Reader(self.socket, len(messages.BORN), messages.CREDENTIALS_BYTES)
 
@@ -72,7 +72,7 @@ class Newborn:
         """Wait until the process has set up its root file system. Raises Failure."""
         self.warnings = self._receive()["warnings"]
 
-    def join_others(self) -> None:
+    def wait_for_pid_namespace(self) -> None:
         """Wait until the process has entered an existing process namespace. From then on a child continues in its
         place (see ``init.py``), so track that child. Raises Failure, OSError."""
         self._receive()
@@ -84,7 +84,7 @@ class Newborn:
         self.pidfd = compat.pidfd_open(child_pid)
 
     def _receive(self) -> dict:
-        deadline = time.monotonic() + PATIENCE_S
+        deadline = time.monotonic() + SETUP_TIMEOUT_S
         while True:
             try:
                 for message, _ in self._reader.receive():
@@ -98,7 +98,7 @@ class Newborn:
                 if was_stopped(self.pid):
                     raise Failure("begin", errno.EINTR, "", STOPPED) from None
                 if time.monotonic() > deadline:
-                    text = f"the first process does nothing for {PATIENCE_S} s"
+                    text = f"the first process does nothing for {SETUP_TIMEOUT_S} s"
                     raise Failure("begin", errno.ETIMEDOUT, "", text) from None
 
     def _fail(self, error: dict) -> None:
@@ -106,7 +106,7 @@ class Newborn:
         if os.WIFSTOPPED(status):
             raise Failure("begin", errno.EINTR, "", STOPPED)
         self.pid = -1
-        raise Failure(**whole(error, os.waitstatus_to_exitcode(status)))
+        raise Failure(**complete_error(error, os.waitstatus_to_exitcode(status)))
 
     def proceed(self) -> None:
         """Let the process continue, unless it has been killed."""
@@ -135,7 +135,7 @@ def status_socket() -> tuple:
     return supervisor_end, child_end
 
 
-class Home:
+class HostNamespaces:
     """The namespaces in which this object was created."""
 
     def __init__(self) -> None:
@@ -153,15 +153,15 @@ class Home:
             os.close(fd)
 
 
-def bear(host_namespaces: Home, spec: "Spec", user_namespace: int, others: tuple = ()) -> Newborn:
+def spawn_init(host_namespaces: HostNamespaces, spec: "Spec", user_namespace: int, others: tuple = ()) -> InitProcess:
     """Start the first process of a container, which then continues by itself until it waits for the start request.
 
     ``others``: for a container that joins an existing process namespace, that namespace and its ``/proc``. Raises
     Failure.
     """
-    step, process = Steps(), Newborn()
+    step, process = Steps(), InitProcess()
     streams: list = []
-    fds = init.Given(streams, process.theirs.fileno())
+    fds = init.InitDescriptors(streams, process.theirs.fileno())
     fds.users, fds.processes = user_namespace, others[0] if others else -1
     fds.volumes = volumes.plan(spec, *others[1:])
     try:
@@ -174,7 +174,7 @@ def bear(host_namespaces: Home, spec: "Spec", user_namespace: int, others: tuple
             _terminal(process, streams, fds.volumes)
         else:
             _pipes(process, streams, spec["stdin"])
-        user.give_streams(spec, tuple(streams))
+        user.chown_streams(spec, tuple(streams))
         step("begin")
         if spec["init"]:
             fds.keeper = reaper.executable(spec["process"])
@@ -188,7 +188,7 @@ def bear(host_namespaces: Home, spec: "Spec", user_namespace: int, others: tuple
         hooks.run(spec, "createContainer", process.pid, lambda: setns(process.pidfd, CLONE_NEWNS))
         process.proceed()
         if others:
-            process.join_others()
+            process.wait_for_pid_namespace()
     except BaseException as err:
         process.discard()
         raise step.failure(err) from err
@@ -226,7 +226,7 @@ def was_stopped(pid: int) -> bool:
     return False
 
 
-def _pipes(process: Newborn, child_ends: list, stdin: bool) -> None:
+def _pipes(process: InitProcess, child_ends: list, stdin: bool) -> None:
     """Create pipes for the streams; ``child_ends`` gets the container's stdin, stdout, stderr. Raises OSError."""
     for number in range(3):
         if number == 0 and not stdin:
@@ -238,10 +238,10 @@ def _pipes(process: Newborn, child_ends: list, stdin: bool) -> None:
         process.ends.append(read if number else write)
 
 
-def _terminal(process: Newborn, child_ends: list, operations: list) -> None:
+def _terminal(process: InitProcess, child_ends: list, operations: list) -> None:
     """Create a terminal for the streams: from the container's own devpts, or from the node's if a volume of the
     container replaces ``/dev/pts``. Raises OSError."""
-    own = next((operation for operation in operations if isinstance(operation, volumes.Terminals)), None)
+    own = next((operation for operation in operations if isinstance(operation, volumes.DevptsMount)), None)
     if own is not None:
         multiplexer = os.open("ptmx", os.O_PATH | os.O_CLOEXEC, dir_fd=own.tree)
     else:

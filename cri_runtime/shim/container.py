@@ -11,20 +11,20 @@ from cri_runtime.linux.members import signal_all
 from cri_runtime.shim import hooks, init, report, user
 from cri_runtime.shim.birth import (
     STOPPED,
-    Home,
-    Newborn,
-    bear,
+    HostNamespaces,
+    InitProcess,
     fork,
     kill,
     open_terminal,
     read_spec,
     set_size,
+    spawn_init,
     status_socket,
 )
-from cri_runtime.shim.hearing import Hearing
+from cri_runtime.shim.hearing import StatusPipe
 from cri_runtime.shim.logs import Framer, LogFile
 from cri_runtime.shim.loop import Loop
-from cri_runtime.shim.stages import Failure, whole
+from cri_runtime.shim.stages import Failure, complete_error
 from cri_runtime.shim.streams import Output
 from knarr.linux.paths import Held, openat2
 
@@ -47,19 +47,19 @@ class Container:
         self._log: LogFile | None = None
         self._error: dict | None = None
         self._warnings: list = []
-        self._hearing: Hearing | None = None
-        self._prepared: Newborn | None = None
-        self._host_namespaces: Home | None = None
+        self._hearing: StatusPipe | None = None
+        self._prepared: InitProcess | None = None
+        self._host_namespaces: HostNamespaces | None = None
         self._policy = ""
 
     # --- from the supervisor's requests
 
-    def prepare(self, host_namespaces: Home, user_namespace: int, others: tuple = ()) -> None:
+    def prepare(self, host_namespaces: HostNamespaces, user_namespace: int, others: tuple = ()) -> None:
         """Start the first process, which prepares and then waits for :meth:`start`; see :func:`birth.spawn_init`."""
         if self.spec["process"].get("apparmor"):
             self._policy = apparmor.revision()
         self._host_namespaces = host_namespaces
-        self._prepared = bear(host_namespaces, self.spec, user_namespace, others)
+        self._prepared = spawn_init(host_namespaces, self.spec, user_namespace, others)
         self.pid, self.pidfd = self._prepared.pid, self._prepared.pidfd
 
     @property
@@ -103,10 +103,10 @@ class Container:
         spec = read_spec(self.directory, process, tty)  # again, since the OOM score may have changed
         if directory := spec["cgroup"]["directory"]:
             spec["cgroup"]["directory"] = _nested_cgroup(directory, self.pid)
-        user.give_streams(spec, streams)
+        user.chown_streams(spec, streams)
         supervisor_end, child_end = status_socket()
         with child_end:
-            fds = init.Given(streams, child_end.fileno())
+            fds = init.InitDescriptors(streams, child_end.fileno())
             fds.container = fds.processes = self.pidfd
             fds.users = self.pidfd if spec["userns"] else -1
             try:
@@ -183,7 +183,7 @@ class Container:
                 framer = Framer(name, self.spec.get("log_exact", False))
                 self._outputs[name] = Output(self._loop, framer, fd, self._log, keep=self.spec["stdin_once"])
         self._attach_early()
-        self._hearing = Hearing(self._loop, sock, self._heard)
+        self._hearing = StatusPipe(self._loop, sock, self._heard)
         self._record_running()
 
     def _record_running(self) -> None:
@@ -237,7 +237,7 @@ class Container:
         self.stdin = self.terminal = self.pidfd = -1
         self._run_hooks("poststop", -1)
         if self._error is not None:
-            self._error = whole(self._error, exit_code)
+            self._error = complete_error(self._error, exit_code)
         self.status = {
             "state": "exited",
             "exit_code": exit_code if self._error is None else 128,

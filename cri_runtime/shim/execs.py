@@ -4,9 +4,9 @@ import os
 import signal
 
 from cri_runtime.shim.birth import kill
-from cri_runtime.shim.hearing import Hearing
+from cri_runtime.shim.hearing import StatusPipe
 from cri_runtime.shim.loop import Loop
-from cri_runtime.shim.stages import whole
+from cri_runtime.shim.stages import complete_error
 
 
 class Exec:
@@ -19,7 +19,7 @@ class Exec:
         self.stays = request.get("stays", False)
         self._first, sock = started
         self._terminal = terminal
-        self._hearing = Hearing(loop, sock, self._heard)
+        self._hearing = StatusPipe(loop, sock, self._heard)
 
     @property
     def pid(self) -> int:
@@ -54,7 +54,7 @@ class Exec:
             return True
         for fd in self._terminal:
             os.close(fd)
-        self._send({"seq": self._seq, "error": whole(self._hearing.error, code)})
+        self._send({"seq": self._seq, "error": complete_error(self._hearing.error, code)})
         return True
 
 

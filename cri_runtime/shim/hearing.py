@@ -11,7 +11,7 @@ def _noop() -> None:
     pass
 
 
-class Hearing:
+class StatusPipe:
     """Receives the reports of one process.
 
     ``error`` is what failed, in the form for :func:`cri_runtime.shim.stages.complete_error`. ``born`` is the pid of the

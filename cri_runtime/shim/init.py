@@ -37,7 +37,7 @@ SYS_ADMIN = 1 << 21
 PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 
 
-class Given:
+class InitDescriptors:
     """The descriptors that the supervisor opens for a new process; -1 for those that it does not need."""
 
     def __init__(self, streams: "tuple | list", status: int) -> None:
@@ -54,7 +54,7 @@ class Given:
         """The mounts of ``volumes.py``, whose sources are open."""
 
 
-def run(spec: "Spec", fds: Given, step: Steps) -> None:
+def run(spec: "Spec", fds: InitDescriptors, step: Steps) -> None:
     """Become the container ``spec``, and execute its program. Raises OSError; ``step`` then names what failed."""
     process, is_exec = spec["process"], fds.container >= 0
     _detach_from_supervisor(fds)
@@ -79,7 +79,7 @@ def run(spec: "Spec", fds: Given, step: Steps) -> None:
 
     # 3. The root file system is the image's layers with /proc, /sys, /dev and the volumes on them.
     if not is_exec:
-        root = rootfs.make(spec, fds.users, step)
+        root = rootfs.create(spec, fds.users, step)
         volumes.add(root, fds.volumes, step)
         step("wait for hooks")
         os.write(REPORT_FD, messages.encode({"seq": 0, "root": root, "warnings": warnings}))
@@ -151,7 +151,7 @@ def run(spec: "Spec", fds: Given, step: Steps) -> None:
     _execute(process, step)
 
 
-def main(spec: "Spec", fds: Given) -> None:
+def main(spec: "Spec", fds: InitDescriptors) -> None:
     """Call :func:`run` in a new process, and report its failure. Never returns."""
     step, code = Steps(), errno.EINVAL
     try:
@@ -164,7 +164,7 @@ def main(spec: "Spec", fds: Given) -> None:
         os._exit(code)
 
 
-def _detach_from_supervisor(fds: Given) -> None:
+def _detach_from_supervisor(fds: InitDescriptors) -> None:
     """Take the container's streams, and give up the descriptors, signals, keys and session of the supervisor."""
     sys.meta_path.clear()  # an import would soon run the image's code with the node's privileges
     gc.disable()  # the supervisor's objects would close descriptors whose numbers have been reused by then
@@ -262,7 +262,7 @@ def _execute_reaper(reaper_fd: int, args: list) -> None:
 def _execute(process: "Process", step: Steps) -> None:
     """Execute the container's program. If that fails, raise the first error other than "not found"."""
     name, environment, failures = process["args"][0], environment_of(process), []
-    for path in places_of(process):
+    for path in candidate_paths(process):
         step("exec", path)
         try:
             os.execve(path, process["args"], environment)
@@ -270,7 +270,7 @@ def _execute(process: "Process", step: Steps) -> None:
             continue
         except OSError as err:
             failures.append(step.failure(err))
-    raise failures[0] if failures else absence_of(name)
+    raise failures[0] if failures else not_found_failure(name)
 
 
 def environment_of(process: "Process") -> dict:
@@ -278,12 +278,12 @@ def environment_of(process: "Process") -> dict:
     return {name: value for name, _, value in (pair.partition("=") for pair in process["env"]) if name}
 
 
-def places_of(process: "Process") -> list:
+def candidate_paths(process: "Process") -> list:
     """Where the program may be: in each directory of PATH, unless its name has a slash. Pure."""
     name, path = process["args"][0], environment_of(process).get("PATH") or PATH
     return [name] if "/" in name else [f"{directory or '.'}/{name}" for directory in path.split(":")]
 
 
-def absence_of(program: str) -> Failure:
+def not_found_failure(program: str) -> Failure:
     """The failure for a program that is in none of its candidate paths. Pure."""
     return Failure("exec", errno.ENOENT, program, "no such program" + ("" if "/" in program else " in $PATH"))

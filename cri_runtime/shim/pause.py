@@ -22,7 +22,7 @@ import socket
 import struct
 
 from cri_runtime.linux.calls import Call, errnos, program
-from cri_runtime.linux.elf import SCRATCH, in_memory
+from cri_runtime.linux.elf import SCRATCH, sealed_memfd
 from cri_runtime.linux.namespace import clone3, unshare
 from cri_runtime.linux.process import CAPABILITY_VERSION, close_all_but
 from knarr.linux.constants import (
@@ -49,7 +49,7 @@ from knarr.linux.constants import (
 )
 from knarr.linux.mount import mount, pivot_root, umount2
 
-SENT = struct.pack("<QiiQ", socket.CMSG_LEN(4), socket.SOL_SOCKET, socket.SCM_RIGHTS, 5)
+CONTROL_MESSAGE = struct.pack("<QiiQ", socket.CMSG_LEN(4), socket.SOL_SOCKET, socket.SCM_RIGHTS, 5)
 """The control message of sendmsg(2): SCM_RIGHTS, with descriptor 5."""
 CALLS = [
     Call("prctl", PR_SET_DUMPABLE, 0, 0, 0, 0),
@@ -61,7 +61,7 @@ CALLS = [
     Call("unshare", CLONE_NEWNS),
     Call("move_mount", 4, b"", AT_FDCWD, b"/", MOVE_MOUNT_F_EMPTY_PATH),
     Call("openat", 4, b"self/ns/mnt", os.O_RDONLY),  # opens descriptor 5: the new mount namespace
-    Call("sendmsg", 0, (0, 0, (b".", 1), 1, SENT, len(SENT), 0), 0),
+    Call("sendmsg", 0, (0, 0, (b".", 1), 1, CONTROL_MESSAGE, len(CONTROL_MESSAGE), 0), 0),
     Call("close_range", 3, 5, 0),
     Call("setns", 1, CLONE_NEWNS),
     Call("dup3", 0, 1, 0),
@@ -78,7 +78,7 @@ CALLS = [
 def executable() -> int:
     """The program's descriptor. The zygote creates it before it forks, so that all pods share its page. Raises
     OSError."""
-    return in_memory("pause", program(CALLS, os.uname().machine))
+    return sealed_memfd("pause", program(CALLS, os.uname().machine))
 
 
 def start(socket_fd: int, mounts: int) -> int:

@@ -9,14 +9,14 @@ import os
 
 FILE = "status.json"
 LAST = "status.last"
-ROOM_BYTES = 4096
+RESERVED_BYTES = 4096
 
 
-def take_room(directory: str) -> None:
+def reserve_space(directory: str) -> None:
     """Reserve the space for :func:`write_last`. Raises OSError when the disk is full."""
     fd = os.open(f"{directory}/{LAST}", os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o600)
     try:
-        os.posix_fallocate(fd, 0, ROOM_BYTES)
+        os.posix_fallocate(fd, 0, RESERVED_BYTES)
     finally:
         os.close(fd)
 

@@ -13,7 +13,7 @@ from contextlib import suppress
 
 from cri_runtime.linux.namespace import setns, unshare
 from cri_runtime.shim.stages import Steps
-from cri_runtime.shim.volumes import map_ids, taken_by, terminals
+from cri_runtime.shim.volumes import devpts_options, map_ids, taken_by
 from knarr.linux.constants import (
     CLONE_NEWCGROUP,
     MNT_DETACH,
@@ -50,7 +50,7 @@ LINKS = (
 INERT = MS_NOSUID | MS_NOEXEC | MS_NODEV
 
 
-def make(spec: "Spec", user_namespace: int, step: Steps) -> int:
+def create(spec: "Spec", user_namespace: int, step: Steps) -> int:
     """Mount the image's layers, and on them what every container has, unless a volume takes its place. Returns a
     descriptor of the root. ``user_namespace``: the pod's, or -1. Raises OSError."""
     step("make mounts private")
@@ -65,11 +65,11 @@ def make(spec: "Spec", user_namespace: int, step: Steps) -> int:
             if not taken(f"/{name}") and (name != "proc" or spec["pid"] not in ("pod", "target")):
                 step(f"mount {fstype} on /{name}", f"/{name}")
                 if name == "proc" and spec["pid"] == "host" and RIGHTS.is_confined:  # only its owner may mount it again
-                    mount("/proc", _here(fd), "", MS_BIND | MS_REC)
+                    mount("/proc", _fd_path(fd), "", MS_BIND | MS_REC)
                 elif name == "sys":
-                    mount_sysfs(_here(fd), flags)
+                    mount_sysfs(_fd_path(fd), flags)
                 else:
-                    mount(fstype, _here(fd), fstype, flags)
+                    mount(fstype, _fd_path(fd), fstype, flags)
     if not taken("/sys/fs/cgroup"):
         step("mount cgroups on /sys/fs/cgroup", "/sys/fs/cgroup")
         _mount_cgroups(root, spec["cgroup_mounts"], sysfs_flags)
@@ -81,7 +81,7 @@ def make(spec: "Spec", user_namespace: int, step: Steps) -> int:
     return root
 
 
-def _here(fd: int) -> str:
+def _fd_path(fd: int) -> str:
     return f"/proc/self/fd/{fd}"
 
 
@@ -118,8 +118,8 @@ def _mount_cgroups(root: int, mounts: list, flags: int) -> None:
     """
     with Held(openat2(root, "/sys/fs/cgroup", os.O_PATH)) as fd:
         if len(mounts) == 1 and not mounts[0][2]:
-            return mount(mounts[0][0], _here(fd), mounts[0][0], flags)
-        mount("tmpfs", _here(fd), "tmpfs", INERT, "mode=755,size=64k")
+            return mount(mounts[0][0], _fd_path(fd), mounts[0][0], flags)
+        mount("tmpfs", _fd_path(fd), "tmpfs", INERT, "mode=755,size=64k")
     with (
         Held(openat2(root, "/sys/fs/cgroup", os.O_PATH)) as top,
         Held(os.open("/proc/self/ns/cgroup", os.O_RDONLY)) as namespace,
@@ -128,16 +128,16 @@ def _mount_cgroups(root: int, mounts: list, flags: int) -> None:
         for fstype, data, directory in mounts:
             os.mkdir(directory, 0o755, dir_fd=top)
             with suppress(OSError):
-                mount(fstype, f"{_here(top)}/{directory}", fstype, flags, data)
+                mount(fstype, f"{_fd_path(top)}/{directory}", fstype, flags, data)
         setns(namespace, CLONE_NEWCGROUP)
-        mount("", _here(top), "", MS_BIND | MS_REMOUNT | flags)
+        mount("", _fd_path(top), "", MS_BIND | MS_REMOUNT | flags)
 
 
 def _make_devices(root: int, spec: "Spec", taken: Callable, step: Steps) -> None:
     step("look at the image's /dev", "/dev")
     with _directory(root, "dev") as fd:
         step("mount tmpfs on /dev", "/dev")
-        mount("tmpfs", _here(fd), "tmpfs", MS_NOSUID | MS_STRICTATIME, "mode=755,size=65536k")
+        mount("tmpfs", _fd_path(fd), "tmpfs", MS_NOSUID | MS_STRICTATIME, "mode=755,size=65536k")
     with _directory(root, "dev") as dev:
         for node in (*((name, "c", major, minor, 0o666, 0, 0) for name, major, minor in NODES), *spec["devices"]):
             step("make a device", f"/dev/{node[0]}")
@@ -151,11 +151,11 @@ def _make_devices(root: int, spec: "Spec", taken: Callable, step: Steps) -> None
                 os.mkdir(name, 0o755, dir_fd=dev)
         if not spec["tty"] and not taken("/dev/pts"):  # with a terminal, /dev/pts comes as a volume
             step("mount devpts on /dev/pts", "/dev/pts")
-            options = ",".join(f"{name}={value}" for name, value in terminals(spec).items())
-            mount("devpts", f"{_here(dev)}/pts", "devpts", MS_NOSUID | MS_NOEXEC, options)
+            options = ",".join(f"{name}={value}" for name, value in devpts_options(spec).items())
+            mount("devpts", f"{_fd_path(dev)}/pts", "devpts", MS_NOSUID | MS_NOEXEC, options)
         if not taken("/dev/mqueue"):
             with suppress(OSError):  # not all kernels have it
-                mount("mqueue", f"{_here(dev)}/mqueue", "mqueue", INERT)
+                mount("mqueue", f"{_fd_path(dev)}/mqueue", "mqueue", INERT)
 
 
 def _make_node(dev: int, node: "Device") -> None:
@@ -179,7 +179,7 @@ def _bind_node(dev: int, name: str, kind: str, number: int) -> None:
             source = "/dev/" + os.fsdecode(file.read().partition(b"DEVNAME=")[2].partition(b"\n")[0])
     with suppress(FileExistsError):
         os.mknod(name, stat.S_IFREG, dir_fd=dev)
-        mount(source, f"{_here(dev)}/{name}", "", MS_BIND)
+        mount(source, f"{_fd_path(dev)}/{name}", "", MS_BIND)
 
 
 def seal(root: int, spec: "Spec", step: Steps) -> None:
@@ -200,14 +200,14 @@ def seal(root: int, spec: "Spec", step: Steps) -> None:
         step("make the working directory", spec["process"]["cwd"])
         os.close(ensure(root, spec["process"]["cwd"]))
         step("make the root file system read-only")
-        mount("", _here(root), "", MS_BIND | MS_REMOUNT | MS_RDONLY | MS_RELATIME)
+        mount("", _fd_path(root), "", MS_BIND | MS_REMOUNT | MS_RDONLY | MS_RELATIME)
 
 
 def _mask(fd: int) -> None:
     if stat.S_ISDIR(os.stat(fd).st_mode):
-        mount("tmpfs", _here(fd), "tmpfs", MS_RDONLY | INERT, "size=0")
+        mount("tmpfs", _fd_path(fd), "tmpfs", MS_RDONLY | INERT, "size=0")
     else:  # the node's /dev/null: the container's may be in a volume, and be a link to anything
-        mount("/dev/null", _here(fd), "", MS_BIND)
+        mount("/dev/null", _fd_path(fd), "", MS_BIND)
 
 
 def _protect(fd: int) -> None:

@@ -24,7 +24,7 @@ class Failure(Exception):
         return Failure(step, 0, "", f"{type(err).__name__}: {err}")
 
 
-def whole(error: dict, exit_code: int) -> dict:
+def complete_error(error: dict, exit_code: int) -> dict:
     """Complete a failure that a process reported before it exited: its exit code is the errno."""
     errno = error.get("errno", exit_code)
     return {**error, "errno": errno, "text": error["text"] or os.strerror(errno)}

@@ -12,12 +12,12 @@ import socket
 from cri_runtime.linux.namespace import loopback_up, setdomainname, sethostname, setns, unshare
 from cri_runtime.linux.process import prctl, set_name, start_ticks, write
 from cri_runtime.shim import messages, pause, user
-from cri_runtime.shim.birth import Home, set_size
+from cri_runtime.shim.birth import HostNamespaces, set_size
 from cri_runtime.shim.container import Container
 from cri_runtime.shim.execs import Exec
 from cri_runtime.shim.loop import Channel, Loop, close_all
 from cri_runtime.shim.stages import Failure, Steps
-from cri_runtime.shim.volumes import Processes
+from cri_runtime.shim.volumes import ProcMount
 from knarr.linux import compat
 from knarr.linux.constants import (
     CLONE_NEWIPC,
@@ -46,7 +46,7 @@ SHARED = "shared"
 SHM = "shm"
 SPARE = "knarr-spare"
 """The process name of a supervisor that has no pod yet."""
-USERS_MAY = (
+DEFAULT_SYSCTLS = (
     ("net.ipv4.ip_unprivileged_port_start", "0"),
     ("net.ipv4.ping_group_range", f"0 {min(RIGHTS.gids - 1, 2147483647)}"),
 )
@@ -59,7 +59,7 @@ def name_of(pod: str) -> str:
     return f"pod:{pod[:11]}"
 
 
-def main(kind: dict, connection: socket.socket, host_namespaces: Home, empty_root: int) -> None:
+def main(kind: dict, connection: socket.socket, host_namespaces: HostNamespaces, empty_root: int) -> None:
     """Create the namespaces of ``kind``, wait for the pod, and supervise it until a quit request. Return if the daemon
     exits before it sends a pod. ``empty_root``: see :mod:`pause`."""
     step = Steps()
@@ -81,7 +81,7 @@ def main(kind: dict, connection: socket.socket, host_namespaces: Home, empty_roo
             raise failure
         supervisor.take(request["pod"], step)
     except BaseException as err:
-        supervisor.unmake()
+        supervisor.tear_down()
         messages.send(connection, {"seq": request["seq"], "error": Failure.of(step.current, err).to_dict()})
         return
     supervisor.serve(connection, socket.socket(socket.AF_UNIX, socket.SOCK_STREAM, 0, fds[0]), request["seq"])
@@ -96,7 +96,7 @@ class Supervisor:
     pre-created sandbox, ``ahead`` replaces the last three, which follow with the request ``settle``.
     """
 
-    def __init__(self, host_namespaces: Home, empty_root: int) -> None:
+    def __init__(self, host_namespaces: HostNamespaces, empty_root: int) -> None:
         self._host_namespaces, self._empty_root = host_namespaces, empty_root
         self._state = ""
         self._loop = Loop()
@@ -124,12 +124,12 @@ class Supervisor:
         elif own_network:
             flags |= CLONE_NEWNET
         if kind["userns"]:
-            self._user_namespace = user.make(kind["userns"], flags)
+            self._user_namespace = user.create_namespace(kind["userns"], flags)
         elif flags:
             unshare(flags)
         if flags & CLONE_NEWNET:
             step("let users open ports and ping")
-            for name, value in USERS_MAY:
+            for name, value in DEFAULT_SYSCTLS:
                 _write_sysctl(name, value)
         if kind["pid"] == "pod":
             step("make the pod's process namespace")
@@ -169,7 +169,7 @@ class Supervisor:
         child_end.close()
         self._pod_pid_namespace = os.open(f"/proc/{self._pod_init}/ns/pid", os.O_RDONLY | os.O_CLOEXEC)
 
-    def unmake(self) -> None:
+    def tear_down(self) -> None:
         """Undo what would outlive this process: the mounts. Idempotent."""
         if self._pod_init > 0:
             os.kill(self._pod_init, signal.SIGKILL)
@@ -216,7 +216,7 @@ class Supervisor:
         self._channel = None
         self._kill_execs()
         if self._precreated:  # pre-created for a request that will not come
-            self.unmake()
+            self.tear_down()
             self._loop.stopping = True
 
     def _kill_execs(self) -> None:
@@ -262,7 +262,7 @@ class Supervisor:
         container = Container(self._loop, directory)
         if process := container.spec.get("target_process"):
             with _open_process(*process) as target:
-                container.prepare(self._host_namespaces, self._user_namespace, (target, Processes("/proc", target)))
+                container.prepare(self._host_namespaces, self._user_namespace, (target, ProcMount("/proc", target)))
         else:
             container.prepare(self._host_namespaces, self._user_namespace, self._shared_pid_namespace(container.spec))
         return container
@@ -299,10 +299,10 @@ class Supervisor:
         if spec["pid"] == "pod":
             if self._pod_proc < 0:
                 _, (self._pod_proc,), _, _ = socket.recv_fds(self._pause_socket, 1, 1)
-            return self._pod_pid_namespace, Processes("/", self._pod_proc)
+            return self._pod_pid_namespace, ProcMount("/", self._pod_proc)
         if spec["pid"] == "target":
             target = self._running(spec["target"]).pidfd
-            return target, Processes("/proc", target)
+            return target, ProcMount("/proc", target)
         return ()
 
     def _running(self, name: str) -> Container:
@@ -391,7 +391,7 @@ class Supervisor:
             self._stopping = []
 
     def _do_quit(self, request: dict, fds: list) -> tuple:
-        self.unmake()
+        self.tear_down()
         self._loop.stopping = True
         return {}, ()
 
@@ -446,7 +446,7 @@ class Supervisor:
     def _maybe_exit(self) -> None:
         """Exit once the pod's process 1 has exited and the exits of all containers are on disk."""
         if self._dying and not any(container.pid > 0 for container in self._containers.values()):
-            self.unmake()
+            self.tear_down()
             self._loop.stopping = True
 
 

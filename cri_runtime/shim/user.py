@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 KINDS = ("net", "uts", "ipc")
 
 
-def make(ids: "UserNamespace", flags: int) -> int:
+def create_namespace(ids: "UserNamespace", flags: int) -> int:
     """Create the user namespace, and the pod's other new namespaces (``flags``), which it owns. Join the others, and
     return a descriptor of the user namespace. A child creates them all, and is killed afterwards. Raises OSError."""
     current = {kind: os.stat(f"/proc/self/ns/{kind}").st_ino for kind in KINDS}
@@ -72,7 +72,7 @@ def _join(path: str, own: int) -> None:
         os.close(fd)
 
 
-def give_streams(spec: "Spec", fds: tuple) -> None:
+def chown_streams(spec: "Spec", fds: tuple) -> None:
     """Make a process's user the owner of its streams: programs open them by name, as /dev/stdout. Raises OSError."""
     uid, gid = spec["process"]["uid"], spec["process"]["gid"]
     if spec["userns"]:

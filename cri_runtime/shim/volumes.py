@@ -57,7 +57,7 @@ def taken_by(mounts: list):  # type: ignore[no-untyped-def]
     return lambda path: any(path == target or path.startswith(target + "/") for target in targets)
 
 
-def terminals(spec: "Spec") -> dict:
+def devpts_options(spec: "Spec") -> dict:
     """The options of a container's own devpts."""
     _, tty = RIGHTS.owner(0, 5 + (spec["userns"]["gid"] if spec["userns"] else 0))
     return {"ptmxmode": "0666", "mode": "0620", "gid": str(tty)}
@@ -107,7 +107,7 @@ class Tree:
             self.tree = -1
 
 
-class Terminals(Tree):
+class DevptsMount(Tree):
     """``/dev/pts`` of a container with a terminal. It is created before the first process, whose terminal comes from
     it."""
 
@@ -125,7 +125,7 @@ class Terminals(Tree):
         self.tree = detached("devpts", self.options, MOUNT_ATTR_NOSUID | MOUNT_ATTR_NOEXEC)
 
 
-class Processes(Tree):
+class ProcMount(Tree):
     """``/proc`` of a container that joins an existing process namespace. Only a process in that namespace can create
     such a mount, so copy one: from ``path`` in the mount ``namespace``, a descriptor of it or the pidfd of a process
     in it."""
@@ -327,14 +327,14 @@ def map_ids(lower: list, scratch: str, user_namespace: int) -> list:
     return paths
 
 
-def plan(spec: "Spec", processes: "Processes | None" = None) -> list:
+def plan(spec: "Spec", processes: "ProcMount | None" = None) -> list:
     """Pure: the mounts of a container, in order. A mount that the user asked for replaces the default ones at and below
     its target."""
     taken = taken_by(spec["mounts"])
     volumes: list = [processes] if processes else []
-    volumes += [Terminals(terminals(spec))] if spec["tty"] else []
+    volumes += [DevptsMount(devpts_options(spec))] if spec["tty"] else []
     volumes += [Bind(spec["shm"], "/dev/shm"), *(Volume(path, spec["userns"]) for path in spec["volumes"])]
-    binds = [_wanted(row) for row in spec["mounts"]]
+    binds = [_from_spec(row) for row in spec["mounts"]]
     return [volume for volume in volumes if not taken(volume.target)] + sorted(binds, key=_depth)
 
 
@@ -342,7 +342,7 @@ def _depth(volume: Tree) -> int:
     return volume.target.rstrip("/").count("/")
 
 
-def _wanted(row: "Mount") -> Tree:
+def _from_spec(row: "Mount") -> Tree:
     if "lower" in row:
         return ImageVolume(row["lower"], row["sub_path"], row["source"], row["target"])
     idmap, recursive = row.get("idmap", False), row.get("recursive", True)

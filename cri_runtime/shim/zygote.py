@@ -9,7 +9,7 @@ import socket
 from cri_runtime.linux.namespace import setns
 from cri_runtime.linux.process import IGNORED, prctl, set_name
 from cri_runtime.shim import messages, pause, supervisor
-from cri_runtime.shim.birth import Home
+from cri_runtime.shim.birth import HostNamespaces
 from knarr.linux.constants import PR_SET_DUMPABLE
 
 
@@ -27,7 +27,7 @@ def main(connection: socket.socket) -> None:
             signal.signal(number, signal.SIG_DFL)
     for number in (signal.SIGCHLD, signal.SIGINT, signal.SIGHUP, signal.SIGTERM):
         signal.signal(number, signal.SIG_IGN)  # SIGCHLD: the kernel reaps the supervisors, which inherit the rest
-    host_namespaces = Home()
+    host_namespaces = HostNamespaces()
     empty_root = pause.empty_root()
     setns(host_namespaces.mounts)
     reader = messages.Reader(connection)

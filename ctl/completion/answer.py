@@ -6,8 +6,8 @@ completion, and ``:nospace`` means that the word is incomplete.
 
 from __future__ import annotations
 
-from ctl.completion.line import Spot, split, spot_of
-from ctl.completion.offers import offers_of
+from ctl.completion.line import Cursor, locate_cursor, split
+from ctl.completion.offers import find_candidates
 from ctl.connecting.context import Context
 from ctl.parsing import cli
 
@@ -15,7 +15,7 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from ctl.completion.line import Offer
+    from ctl.completion.line import Candidate
 
 
 @cli.command("__complete")
@@ -27,11 +27,11 @@ def complete(context: Context, shell: str, line: str, breaks: str) -> None:
     words."""
     from ctl.main import ROOT, SECTIONS
 
-    cursor = spot_of(ROOT, split(line)[1:] or [""])
-    cli.echo(render(offers_of(cursor, SECTIONS), cursor, shell, breaks), nl=False)
+    cursor = locate_cursor(ROOT, split(line)[1:] or [""])
+    cli.echo(render(find_candidates(cursor, SECTIONS), cursor, shell, breaks), nl=False)
 
 
-def render(candidates: Iterable[Offer], cursor: Spot, shell: str, breaks: str) -> str:
+def render(candidates: Iterable[Candidate], cursor: Cursor, shell: str, breaks: str) -> str:
     """Format the candidates that match the typed prefix for one shell. Pure."""
     descriptions = dict(candidates)
     directives = [name for name in descriptions if name.startswith(":")]

@@ -10,10 +10,10 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
     from typing import Any
 
-Offer = tuple[str, str]
+Candidate = tuple[str, str]
 """A completion candidate and its description."""
 
-UNLOADED = frozenset(
+LAZY_COMMANDS = frozenset(
     (
         *("get", "describe", "delete", "edit", "patch", "label", "annotate", "wait", "scale", "autoscale", "expose"),
         *("explain", "logs", "exec", "attach", "port-forward", "cp", "cordon", "uncordon", "drain", "taint"),
@@ -24,7 +24,7 @@ module is imported to look up an option that is not global. So these commands mu
 global ones."""
 
 
-class Spot:
+class Cursor:
     """The position of the word being completed."""
 
     def __init__(self, root: Group, word: str) -> None:
@@ -60,20 +60,20 @@ def split(text: str) -> list[str]:
     return [*text.split(" ")]
 
 
-def spot_of(root: Group, words: Sequence[str]) -> Spot:
+def locate_cursor(root: Group, words: Sequence[str]) -> Cursor:
     """Locate the cursor. ``words`` follow the program's name; the last one is at the cursor."""
-    cursor = Spot(root, words[-1])
+    cursor = Cursor(root, words[-1])
     for word in words[:-1]:
         _consume(cursor, word)
     word = cursor.word
     if cursor.option is None and not cursor.only_arguments and word.startswith("--") and "=" in word:
         name, _, text = word.partition("=")
-        cursor.option = option_named(cursor, name)
+        cursor.option = find_option(cursor, name)
         cursor.before, cursor.word = f"{name}=", text
     return cursor
 
 
-def _consume(cursor: Spot, word: str) -> None:
+def _consume(cursor: Cursor, word: str) -> None:
     """Process a complete word."""
     if cursor.option is not None:
         cursor.given.setdefault(cursor.option.name, []).append(word)
@@ -90,10 +90,10 @@ def _consume(cursor: Spot, word: str) -> None:
             cursor.only_arguments = True
 
 
-def _consume_option(cursor: Spot, word: str) -> None:
+def _consume_option(cursor: Cursor, word: str) -> None:
     is_long = word.startswith("--")
     name = word.partition("=")[0] if is_long else word[:2]
-    option, text = option_named(cursor, name), word[len(name) :]
+    option, text = find_option(cursor, name), word[len(name) :]
     if option is None:
         return
     if option.is_flag:
@@ -105,15 +105,15 @@ def _consume_option(cursor: Spot, word: str) -> None:
         cursor.option = option
 
 
-def option_named(cursor: Spot, name: str) -> Parameter | None:
+def find_option(cursor: Cursor, name: str) -> Parameter | None:
     """The option with this name. The command's own options come before the global ones."""
     for option in reversed(cursor.parameters):
         if option.kind == "option" and name in [alias for names in option.names for alias in names.split("/")]:
             return option
-    return option_named(cursor, name) if load(cursor) else None
+    return find_option(cursor, name) if load(cursor) else None
 
 
-def load(cursor: Spot) -> bool:
+def load(cursor: Cursor) -> bool:
     """Import the command at the cursor. Returns False if it was already imported."""
     if not cursor.place:
         return False
@@ -122,8 +122,8 @@ def load(cursor: Spot) -> bool:
     return True
 
 
-def _enter(cursor: Spot, word: str) -> None:
-    if not cursor.path and word in UNLOADED:
+def _enter(cursor: Cursor, word: str) -> None:
+    if not cursor.path and word in LAZY_COMMANDS:
         cursor.path, cursor.place, cursor.command = (word,), cursor.command.commands[word], None
         return
     command = cursor.command.find(word)

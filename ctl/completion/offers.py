@@ -2,19 +2,19 @@
 
 from __future__ import annotations
 
-from ctl.completion.line import Spot, load
+from ctl.completion.line import Cursor, load
 from ctl.parsing import cli
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
 
-    from ctl.completion.line import Offer
+    from ctl.completion.line import Candidate
 
     Sections = Mapping[str, Mapping[str, tuple[str, str]]]
 
 
-def offers_of(cursor: Spot, sections: Sections) -> Iterator[Offer]:
+def find_candidates(cursor: Cursor, sections: Sections) -> Iterator[Candidate]:
     """Yield the candidates at ``cursor``, each with its description."""
     from ctl.completion import values
 
@@ -24,21 +24,21 @@ def offers_of(cursor: Spot, sections: Sections) -> Iterator[Offer]:
     elif cursor.option is None and isinstance(cursor.command, cli.Group):
         for name in cursor.command.commands:
             if not name.startswith("_"):
-                yield name, summaries.get(name, "") if not cursor.path else _about(cursor.command.commands[name])
+                yield name, summaries.get(name, "") if not cursor.path else _summary(cursor.command.commands[name])
     else:
         try:
-            yield from values.offers(cursor)
+            yield from values.value_candidates(cursor)
         except Exception:  # do not disturb the user's prompt with errors; offer nothing
             return
 
 
-def _about(command: object) -> str:
+def _summary(command: object) -> str:
     """The first line of the help text of a loaded command."""
     text = getattr(command, "text", None) or getattr(command, "help", None) or ""
     return str(text).strip().partition("\n")[0]
 
 
-def flags(cursor: Spot) -> Iterator[Offer]:
+def flags(cursor: Cursor) -> Iterator[Candidate]:
     """The long names of options, the command's own before the global ones. An option without a long name has its short
     one."""
     load(cursor)

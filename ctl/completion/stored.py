@@ -6,8 +6,8 @@ Such a script sets ``_CTL_COMPLETE``, and gets type, word and description of eac
 import os
 from typing import TYPE_CHECKING
 
-from ctl.completion.line import Offer, split, spot_of
-from ctl.completion.offers import offers_of
+from ctl.completion.line import Candidate, locate_cursor, split
+from ctl.completion.offers import find_candidates
 from ctl.parsing.cli import Group
 
 if TYPE_CHECKING:
@@ -16,18 +16,20 @@ if TYPE_CHECKING:
 VARIABLE = "_CTL_COMPLETE"
 
 
-def answer(root: Group, sections: "Sections") -> str:
+def complete_legacy(root: Group, sections: "Sections") -> str:
     """The completions for the command line in the environment."""
     shell, line, index = os.environ[VARIABLE].partition("_")[0], os.environ["COMP_WORDS"], os.environ["COMP_CWORD"]
     words = split(line)
     if shell != "fish":  # in fish, the line ends at the cursor
         words = [*words, ""][: int(index or 0) + 1]
-    cursor = spot_of(root, words[1:] or [""])
-    matching = [candidate for candidate in offers_of(cursor, sections) if candidate[0].startswith((":", words[-1]))]
+    cursor = locate_cursor(root, words[1:] or [""])
+    matching = [
+        candidate for candidate in find_candidates(cursor, sections) if candidate[0].startswith((":", words[-1]))
+    ]
     return "".join(f"{_format_candidate(shell, offer, words[-1])}\n" for offer in matching)
 
 
-def _format_candidate(shell: str, candidate: Offer, typed: str) -> str:
+def _format_candidate(shell: str, candidate: Candidate, typed: str) -> str:
     word, description = candidate
     kind = {":files": "file", ":dirs": "dir"}.get(word, "plain")
     word = word if kind == "plain" else typed

@@ -13,21 +13,21 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
 
-    from ctl.completion.line import Offer, Spot
+    from ctl.completion.line import Candidate, Cursor
     from ctl.connecting.context import Context
 
-    Source = Callable[[Spot], Iterable[Offer]]
+    Source = Callable[[Cursor], Iterable[Candidate]]
 
-PATIENCE_S = 2.0
+REQUEST_TIMEOUT_S = 2.0
 """The timeout of requests to a server."""
 
 SCALABLE = "deployments replicasets replicationcontrollers statefulsets"
-ROLLED = "deployments daemonsets statefulsets"
-EXPOSED = "deployments replicasets replicationcontrollers pods services"
+ROLLOUT_KINDS = "deployments daemonsets statefulsets"
+EXPOSABLE = "deployments replicasets replicationcontrollers pods services"
 TEMPLATES = "cronjobs daemonsets deployments jobs pods replicasets replicationcontrollers statefulsets"
 
 
-def offers(cursor: Spot) -> Iterable[Offer]:
+def value_candidates(cursor: Cursor) -> Iterable[Candidate]:
     """Return the candidates, each with its description. May raise any exception."""
     if cursor.option is not None:
         return _complete_option(cursor)
@@ -44,7 +44,7 @@ def offers(cursor: Spot) -> Iterable[Offer]:
 # --- options -------------------------------------------------------------------------------------------------------
 
 
-def _complete_option(cursor: Spot) -> Iterable[Offer]:
+def _complete_option(cursor: Cursor) -> Iterable[Candidate]:
     option = cursor.option
     assert option is not None
     text, metavar = str(option.attributes.get("help") or ""), str(option.attributes.get("metavar") or "")
@@ -59,7 +59,7 @@ def _complete_option(cursor: Spot) -> Iterable[Offer]:
     return _complete_type(option)
 
 
-def _complete_type(parameter: object) -> Iterable[Offer]:
+def _complete_type(parameter: object) -> Iterable[Candidate]:
     kind = getattr(parameter, "attributes", {}).get("type")
     if kind is PATH:
         return [(":files", "")]
@@ -69,7 +69,7 @@ def _complete_type(parameter: object) -> Iterable[Offer]:
 # --- objects of the cluster ----------------------------------------------------------------------------------------
 
 
-def context_of(cursor: Spot) -> Context:
+def context_of(cursor: Cursor) -> Context:
     """The context with the global options that were typed so far."""
     from pathlib import Path
 
@@ -87,30 +87,30 @@ def context_of(cursor: Spot) -> Context:
     )
 
 
-def _objects(cursor: Spot, word: str, everywhere: bool = False) -> list[object]:
+def _objects(cursor: Cursor, word: str, everywhere: bool = False) -> list[object]:
     """All objects of a kind in the selected namespace."""
     from control.client import Client
-    from ctl.objects.learning import Learning
-    from ctl.objects.resources import kind_named
-    from knarr.rpc.calls import finish
+    from ctl.objects.learning import KindDiscovery
+    from ctl.objects.resources import resolve_kind
+    from knarr.rpc.calls import run_blocking
 
     context = context_of(cursor)
     target = context.target()
 
     async def ask() -> list[object]:
-        async with Client(target.server, tls=target.tls, blocking=True, timeout_s=PATIENCE_S) as client:
+        async with Client(target.server, tls=target.tls, blocking=True, timeout_s=REQUEST_TIMEOUT_S) as client:
             namespace = target.namespace if kind.namespaced and not everywhere else ""
             return list((await client.list(kind.message, namespace)).items)
 
-    with Learning(context):
-        kind = kind_named(word)
-        return finish(ask())
+    with KindDiscovery(context):
+        kind = resolve_kind(word)
+        return run_blocking(ask())
 
 
-def named(kind: str) -> Source:
+def object_names(kind: str) -> Source:
     """Complete the names of all objects of a kind, except those already typed."""
 
-    def source(cursor: Spot) -> Iterator[Offer]:
+    def source(cursor: Cursor) -> Iterator[Candidate]:
         for obj in _objects(cursor, kind):
             if (name := obj.metadata.name) not in cursor.arguments:  # type: ignore[attr-defined]
                 yield name, ""
@@ -118,7 +118,7 @@ def named(kind: str) -> Source:
     return source
 
 
-def _kinds(cursor: Spot, allowed: str = "") -> Iterator[Offer]:
+def _kinds(cursor: Cursor, allowed: str = "") -> Iterator[Candidate]:
     from control.api.kinds import KINDS
 
     before, comma, word = cursor.word.rpartition(",")
@@ -138,33 +138,33 @@ def _kinds(cursor: Spot, allowed: str = "") -> Iterator[Offer]:
 def objects(allowed: str = "") -> Source:
     """Complete ``TYPE`` and then names, or ``TYPE/NAME``. ``allowed``: the kinds that the command supports."""
 
-    def source(cursor: Spot) -> Iterator[Offer]:
+    def source(cursor: Cursor) -> Iterator[Candidate]:
         kind, slash, _ = cursor.word.partition("/")
         if slash:
-            yield from ((f"{kind}/{name}", description) for name, description in named(kind)(cursor))
+            yield from ((f"{kind}/{name}", description) for name, description in object_names(kind)(cursor))
         elif not cursor.arguments:
             yield from _kinds(cursor, allowed)
         elif "/" not in cursor.arguments[0]:
-            yield from named(cursor.arguments[0])(cursor)
+            yield from object_names(cursor.arguments[0])(cursor)
         else:
             yield from ((f"{name}/", description) for name, description in _kinds(cursor, allowed))
 
     return source
 
 
-def pods(cursor: Spot) -> Iterator[Offer]:
+def pods(cursor: Cursor) -> Iterator[Candidate]:
     """Complete a pod, or ``TYPE/NAME`` of an object that has pods; then one of its containers."""
     if cursor.arguments:
         yield from containers(cursor) if cursor.path == ("logs",) else ()
     elif "/" in cursor.word:
         yield from objects()(cursor)
     else:
-        yield from named("pods")(cursor)
+        yield from object_names("pods")(cursor)
         if cursor.word:
-            yield from ((f"{name}/", description) for name, description in _kinds(cursor, EXPOSED))
+            yield from ((f"{name}/", description) for name, description in _kinds(cursor, EXPOSABLE))
 
 
-def containers(cursor: Spot) -> Iterator[Offer]:
+def containers(cursor: Cursor) -> Iterator[Candidate]:
     """The containers of the typed pod; those of all pods if there is none."""
     from ctl.objects.pods import container_names
 
@@ -175,15 +175,15 @@ def containers(cursor: Spot) -> Iterator[Offer]:
         yield from ((name, "") for name in container_names(pod))  # type: ignore[arg-type]
 
 
-def copied(cursor: Spot) -> Iterator[Offer]:
+def copy_paths(cursor: Cursor) -> Iterator[Candidate]:
     """Complete ``POD:`` or a local path."""
     if ":" not in cursor.word:
         if "/" not in cursor.word:
-            yield from ((f"{name}:", description) for name, description in named("pods")(cursor))
+            yield from ((f"{name}:", description) for name, description in object_names("pods")(cursor))
         yield ":files", ""
 
 
-def accounts(cursor: Spot) -> Iterator[Offer]:
+def accounts(cursor: Cursor) -> Iterator[Candidate]:
     """Complete ``NAMESPACE:NAME`` of service accounts."""
     for account in _objects(cursor, "serviceaccounts", everywhere=True):
         yield f"{account.metadata.namespace}:{account.metadata.name}", ""  # type: ignore[attr-defined]
@@ -192,13 +192,13 @@ def accounts(cursor: Spot) -> Iterator[Offer]:
 def section(name: str) -> Source:
     """Complete the names in one section of the config: contexts, clusters or users."""
 
-    def source(cursor: Spot) -> Iterator[Offer]:
+    def source(cursor: Cursor) -> Iterator[Candidate]:
         from control.client.kubeconfig import entries
-        from ctl.connecting.contexts import Foreign, source_of
+        from ctl.connecting.contexts import ExternalClusterError, source_of
 
         try:
             config = source_of(context_of(cursor)).config
-        except Foreign as err:
+        except ExternalClusterError as err:
             config = err.source.config
         yield from ((key, str(entry.get("cluster", ""))) for key, entry in entries(config, name).items())
 
@@ -208,7 +208,7 @@ def section(name: str) -> Source:
 # --- the node ------------------------------------------------------------------------------------------------------
 
 
-def _capture_output(cursor: Spot, *words: str) -> list[str]:
+def _capture_output(cursor: Cursor, *words: str) -> list[str]:
     """Return another command's output as words. Empty if no runtime is running, because the command would start one."""
     import io
     from contextlib import redirect_stdout
@@ -228,7 +228,7 @@ def _capture_output(cursor: Spot, *words: str) -> list[str]:
     return text.getvalue().split()
 
 
-def images(cursor: Spot) -> Iterator[Offer]:
+def images(cursor: Cursor) -> Iterator[Candidate]:
     """The images of the node, by name."""
     command = cursor.command
     if (
@@ -244,7 +244,7 @@ def images(cursor: Spot) -> Iterator[Offer]:
 def node_containers(*flags: str) -> Source:
     """Complete containers of ``ctl container``. ``flags`` are passed to its ``ps``."""
 
-    def source(cursor: Spot) -> Iterator[Offer]:
+    def source(cursor: Cursor) -> Iterator[Candidate]:
         if not cursor.arguments or any(parameter.name == "names" for parameter in cursor.command.parameters):
             for name in _capture_output(cursor, "container", "ps", *flags, "--format", "{{.Names}}"):
                 if name not in cursor.arguments:
@@ -260,7 +260,7 @@ def node_objects(kind: str) -> Source:
     ]
 
 
-def _commands(cursor: Spot) -> Iterator[Offer]:
+def _commands(cursor: Cursor) -> Iterator[Candidate]:
     """Complete names of commands, for ``ctl help``."""
     from ctl.parsing.cli import Group
 
@@ -271,35 +271,35 @@ def _commands(cursor: Spot) -> Iterator[Offer]:
         yield from ((name, "") for name in command.commands if not name.startswith("_"))
 
 
-def _nothing(cursor: Spot) -> Iterable[Offer]:
+def _nothing(cursor: Cursor) -> Iterable[Candidate]:
     return ()
 
 
-def _files(cursor: Spot) -> Iterable[Offer]:
+def _files(cursor: Cursor) -> Iterable[Candidate]:
     return [(":files", "")]
 
 
-def _directories(cursor: Spot) -> Iterable[Offer]:
+def _directories(cursor: Cursor) -> Iterable[Candidate]:
     return [(":dirs", "")]
 
 
-RUNNING, EVERY = node_containers(), node_containers("-a")
+RUNNING_CONTAINERS, ALL_CONTAINERS = node_containers(), node_containers("-a")
 
 ARGUMENTS: dict[str, Source] = {
     **dict.fromkeys(("get", "describe", "delete", "edit", "patch", "label", "annotate", "wait"), objects()),
     **dict.fromkeys(("why", "url", "history", "tree", "trace", "diff", "undo"), objects()),
     "scale": objects(SCALABLE),
     "autoscale": objects(SCALABLE),
-    "rollout": objects(ROLLED),
-    "expose": objects(EXPOSED),
+    "rollout": objects(ROLLOUT_KINDS),
+    "expose": objects(EXPOSABLE),
     "set": objects(TEMPLATES),
     "explain": _kinds,
     **dict.fromkeys(("logs", "exec", "attach", "port-forward", "debug"), pods),
-    "cp": copied,
-    **dict.fromkeys(("cordon", "uncordon", "drain", "top nodes"), named("nodes")),
+    "cp": copy_paths,
+    **dict.fromkeys(("cordon", "uncordon", "drain", "top nodes"), object_names("nodes")),
     "taint": objects("nodes"),
-    "top pods": named("pods"),
-    "create token": named("serviceaccounts"),
+    "top pods": object_names("pods"),
+    "create token": object_names("serviceaccounts"),
     "create": _nothing,
     "run": _nothing,
     "config add-user": _nothing,
@@ -313,11 +313,11 @@ ARGUMENTS: dict[str, Source] = {
     **dict.fromkeys(("image login", "image logout", "image pull", "image from-host"), _nothing),
     "image": images,
     **dict.fromkeys(("container create", "container run"), images),
-    **dict.fromkeys(("container start", "container rm", "container inspect", "container logs"), EVERY),
-    **dict.fromkeys(("container rename", "container diff", "container wait", "container cp"), EVERY),
+    **dict.fromkeys(("container start", "container rm", "container inspect", "container logs"), ALL_CONTAINERS),
+    **dict.fromkeys(("container rename", "container diff", "container wait", "container cp"), ALL_CONTAINERS),
     **{f"container {kind}": node_objects(kind) for kind in ("network", "volume")},
     **dict.fromkeys(("container network create", "container volume create", "container system"), _nothing),
-    "container": RUNNING,
+    "container": RUNNING_CONTAINERS,
     "store": _nothing,
     "store snapshot": _files,
     "cri": _nothing,
@@ -325,20 +325,20 @@ ARGUMENTS: dict[str, Source] = {
 """Argument completion by command. A group's entry applies to its commands that have no entry of their own."""
 
 OPTIONS: dict[str, Source] = {
-    "--namespace": named("namespaces"),
+    "--namespace": object_names("namespaces"),
     "--context": section("contexts"),
     "--cluster": section("clusters"),
     "--user": section("users"),
     "--container": containers,
     "--target": _nothing,
     "--image": images,
-    **dict.fromkeys(("--volumes-from", "--link"), EVERY),
+    **dict.fromkeys(("--volumes-from", "--link"), ALL_CONTAINERS),
     "--network": lambda cursor: [
         *(node_objects("network")(cursor) or [("bridge", ""), ("host", ""), ("none", "")]),
         ("container:", ""),
     ],
-    "--clusterrole": named("clusterroles"),
-    "--role": named("roles"),
+    "--clusterrole": object_names("clusterroles"),
+    "--role": object_names("roles"),
     "--serviceaccount": accounts,
     "--resource": _kinds,
 }

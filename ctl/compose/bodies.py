@@ -108,7 +108,7 @@ def container_body(project: Project, name: str, service: Data, aliases: list[str
         binding = {"HostIp": port.get("host_ip", ""), "HostPort": port.get("published", "")}
         bindings.setdefault(f"{port['target']}/{port['protocol']}", []).append(binding)
     endpoints = _endpoints(project, name, service, aliases)
-    host = {"NetworkMode": next(iter(endpoints), ""), "PortBindings": bindings} | _host(service)
+    host = {"NetworkMode": next(iter(endpoints), ""), "PortBindings": bindings} | _host_config(service)
     body: Data = _map_fields(service, _CONFIG) | {
         "Image": project.image_of(name),
         "Env": variables_of(service),
@@ -137,7 +137,7 @@ def variables_of(service: Data) -> list[str]:
 
 
 def _labels(project: Project, name: str, service: Data) -> dict[str, str]:
-    settings = [{key: value for key, value in service.items() if key not in _UNHASHED}, _host(service)]
+    settings = [{key: value for key, value in service.items() if key not in _UNHASHED}, _host_config(service)]
     settings += [project.model[kind][key] for kind, key in project.references(name) if kind != "secrets"]
     dependencies = service.get("depends_on", {}).items()
     return {
@@ -189,7 +189,7 @@ def _endpoints(project: Project, name: str, service: Data, aliases: list[str]) -
     return endpoints
 
 
-def _host(service: Data) -> Data:
+def _host_config(service: Data) -> Data:
     """The HostConfig, without ports and mounts."""
     deploy, logging = service.get("deploy", {}), service.get("logging", {})
     limits, reserved = (deploy.get("resources", {}).get(key, {}) for key in ("limits", "reservations"))

@@ -41,13 +41,13 @@ def containers_of(client: Client, project: str, service: str = "") -> list[Conta
     return sorted(containers, key=lambda container: (container.service, container.number, container.name))
 
 
-def say(text: str) -> None:
+def report_progress(text: str) -> None:
     """Report progress on stderr. A single write keeps the lines of different threads from interleaving."""
     sys.stderr.write(f"{printable(text)}\n")
     sys.stderr.flush()
 
 
-def warn_of_keys(kind: str, name: str, keys: Collection[str]) -> None:
+def warn_unsupported_keys(kind: str, name: str, keys: Collection[str]) -> None:
     """Warn once about the unsupported ``keys`` of a service or resource, if there are any."""
     if keys:
         _warn_once(f'{kind} "{name}": ctl compose ignores unsupported keys: {", ".join(keys)}')
@@ -55,10 +55,10 @@ def warn_of_keys(kind: str, name: str, keys: Collection[str]) -> None:
 
 @cache
 def _warn_once(text: str) -> None:
-    say(f"Warning: {text}")
+    report_progress(f"Warning: {text}")
 
 
-def in_order(graph: Mapping[str, Iterable[str]], work: Callable[[str], object]) -> None:
+def run_in_dependency_order(graph: Mapping[str, Iterable[str]], work: Callable[[str], object]) -> None:
     """Call ``work`` for each key of ``graph`` in a thread, as soon as it has succeeded for the key's predecessors.
 
     Raises the first error after all threads have finished. An interrupt does not wait for them.
@@ -80,12 +80,12 @@ def in_order(graph: Mapping[str, Iterable[str]], work: Callable[[str], object]) 
             raise error
 
 
-def in_reverse(containers: Collection[Container], work: Callable[[Container], object]) -> None:
+def run_in_reverse_order(containers: Collection[Container], work: Callable[[Container], object]) -> None:
     """Call ``work`` for each container, after it has finished for the containers that depend on it."""
     by_id = {container.id: container for container in containers}
     services = project_of([container.labels for container in containers]).services if containers else {}
     graph = {a.id: [b.id for b in containers if a.service in services[b.service]["depends_on"]] for a in containers}
-    in_order(graph, lambda key: work(by_id[key]))
+    run_in_dependency_order(graph, lambda key: work(by_id[key]))
 
 
 def stop_container(client: Client, container: Container, timeout: int | None, project: Project | None) -> None:
@@ -94,16 +94,16 @@ def stop_container(client: Client, container: Container, timeout: int | None, pr
         try:
             run_hooks(client, container, project.services.get(container.service, {}), "pre_stop")
         except CtlError as err:
-            say(f"Warning: {err}")
+            report_progress(f"Warning: {err}")
     if container.is_up:
         client.post(f"{container.path}/stop", t=timeout)
-        say(f"Container {container.name} Stopped")
+        report_progress(f"Container {container.name} Stopped")
 
 
 def remove_container(client: Client, container: Container, volumes: bool = False) -> None:
     """Remove a container, and with ``volumes`` its anonymous volumes."""
     client.delete(container.path, force=True, v=volumes)
-    say(f"Container {container.name} Removed")
+    report_progress(f"Container {container.name} Removed")
 
 
 def run_hooks(client: Client, container: Container, service: Data, kind: str) -> None:

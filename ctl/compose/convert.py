@@ -110,12 +110,12 @@ class Conversion:
         self._filter_valid(name, "group", dict.fromkeys(service.get("group_add", ())), str.isdecimal)
         safe = self._filter_valid(name, "unsafe sysctl", service.get("sysctls", {}), SAFE_SYSCTLS.__contains__)
         sysctls = [{"name": key, "value": value} for key, value in safe.items()]
-        pod = _set(
-            containers=[self._container(name, service) | _set(volumeMounts=mounts)],
+        pod = _non_empty(
+            containers=[self._container(name, service) | _non_empty(volumeMounts=mounts)],
             volumes=volumes,
             hostname=service.get("hostname") and _name(service["hostname"]),
             hostAliases=aliases,
-            securityContext=_set(supplementalGroups=groups, sysctls=sysctls),
+            securityContext=_non_empty(supplementalGroups=groups, sysctls=sysctls),
         )
         if "stop_grace_period" in service:
             pod["terminationGracePeriodSeconds"] = _seconds(service["stop_grace_period"])
@@ -123,7 +123,7 @@ class Conversion:
         selector = {"app": _name(name)}
         labels = service.get("labels", {}) | service.get("annotations", {})
         annotations = self._filter_valid(name, "label", labels, lambda key: re.fullmatch(_ANNOTATION_KEY, key.lower()))
-        template = {"metadata": _set(labels=selector, annotations=annotations), "spec": pod}
+        template = {"metadata": _non_empty(labels=selector, annotations=annotations), "spec": pod}
         if self._project.is_job(name):
             pod["restartPolicy"] = "OnFailure"
             if replicas_of(service) != 1:
@@ -131,7 +131,7 @@ class Conversion:
             self._add("batch/v1", "Job", name, spec={"template": template})
             return
         has_claim = any("persistentVolumeClaim" in volume for volume in volumes)
-        spec = {"replicas": replicas_of(service), **_set(strategy=has_claim and {"type": "Recreate"})}
+        spec = {"replicas": replicas_of(service), **_non_empty(strategy=has_claim and {"type": "Recreate"})}
         self._add(
             "apps/v1", "Deployment", name, spec=spec | {"selector": {"matchLabels": selector}, "template": template}
         )
@@ -148,7 +148,7 @@ class Conversion:
         capabilities = {
             key: [c.upper().removeprefix("CAP_") for c in service.get(f"cap_{key}", ())] for key in ("add", "drop")
         }
-        flags = _set(privileged=service.get("privileged"), readOnlyRootFilesystem=service.get("read_only"))
+        flags = _non_empty(privileged=service.get("privileged"), readOnlyRootFilesystem=service.get("read_only"))
         flags |= security_context(name, service, lambda option: self._note_omitted(name, f"the security_opt {option}"))
         resources = service.get("deploy", {}).get("resources", {})
         limits = {"cpus": service.get("cpus"), "memory": service.get("mem_limit"), **resources.get("limits", {})}
@@ -157,7 +157,7 @@ class Conversion:
             if 0 < float(limits[key] or 0) < float(requests.get(key) or 0):
                 self.notes.append(f"{name}: the reservation of {key} is lowered to its limit")
                 requests[key] = limits[key]
-        return _set(
+        return _non_empty(
             name=_name(name),
             image=self._project.image_of(name),
             imagePullPolicy={"always": "Always", "never": "Never"}.get(service.get("pull_policy", ""), "IfNotPresent"),
@@ -168,8 +168,8 @@ class Conversion:
             stdin=service.get("stdin_open"),
             tty=service.get("tty"),
             readinessProbe=_probe(service.get("healthcheck", {})),
-            resources=_set(limits=_resources(limits), requests=_resources(requests)),
-            securityContext=numbers | flags | _set(capabilities=_set(**capabilities)),
+            resources=_non_empty(limits=_resources(limits), requests=_resources(requests)),
+            securityContext=numbers | flags | _non_empty(capabilities=_non_empty(**capabilities)),
         )
 
     def _volumes(self, name: str, service: Data) -> tuple[list[Data], list[Data]]:
@@ -184,7 +184,7 @@ class Conversion:
             key = _name(key)
             while volumes.setdefault(key, source) != source:
                 key = f"{key[:55]}-{len(volumes)}"
-            mounts.append({"name": key, "mountPath": target, **_set(**options)})
+            mounts.append({"name": key, "mountPath": target, **_non_empty(**options)})
 
         for volume in service.get("volumes", ()):
             source, target, path = volume.get("source"), volume["target"], Path(volume.get("source", ""))
@@ -192,7 +192,11 @@ class Conversion:
                 options = {"readOnly": volume.get("read_only"), "subPath": volume.get("volume", {}).get("subpath")}
                 mount(source, target, {"persistentVolumeClaim": {"claimName": self._claim(source)}}, **options)
             elif volume["type"] in ("volume", "tmpfs"):
-                empty = _memory(volume.get("tmpfs", {}).get("size")) if volume["type"] == "tmpfs" else {"emptyDir": {}}
+                empty = (
+                    _memory_volume(volume.get("tmpfs", {}).get("size"))
+                    if volume["type"] == "tmpfs"
+                    else {"emptyDir": {}}
+                )
                 mount(target, target, empty, readOnly=volume.get("read_only"))
             elif volume["type"] != "bind":
                 self._note_omitted(name, f"the mount of type {volume['type']} at {target}")
@@ -210,9 +214,9 @@ class Conversion:
                 mount(target, target, {"hostPath": {"path": source}}, readOnly=volume.get("read_only"))
         for target, _, text in (entry.partition(":") for entry in service.get("tmpfs", ())):
             size, is_readonly = self._tmpfs_options(name, target, text)
-            mount(target, target, _memory(size), readOnly=is_readonly)
+            mount(target, target, _memory_volume(size), readOnly=is_readonly)
         if "shm_size" in service:
-            mount("/dev/shm", "/dev/shm", _memory(service["shm_size"]))
+            mount("/dev/shm", "/dev/shm", _memory_volume(service["shm_size"]))
         for target, use, resource in self._project.files_of(service):
             is_secret = any(use is secret for secret in service.get("secrets", ()))
             kind, field, reference = (
@@ -223,7 +227,7 @@ class Conversion:
                 self.notes.append(f"{name}: create the {kind} {key} with the key 'content'")
             else:
                 key = self._file(kind, use["source"], self._project.content_of(resource))
-            source = {reference: key, **_set(defaultMode=int(use.get("mode", "0"), 8) & 0o777)}
+            source = {reference: key, **_non_empty(defaultMode=int(use.get("mode", "0"), 8) & 0o777)}
             mount(key, target, {field: source}, subPath="content")
         return [{"name": key, **source} for key, source in volumes.items()], mounts
 
@@ -272,7 +276,7 @@ class Conversion:
                     "port": number,
                     "targetPort": port["target"],
                     "protocol": protocol.upper(),
-                    **_set(appProtocol=port.get("app_protocol")),
+                    **_non_empty(appProtocol=port.get("app_protocol")),
                 }
             else:
                 self.notes.append(f"{name}: port {number} was for {port['host_ip']} only: use 'ctl port-forward'")
@@ -281,14 +285,14 @@ class Conversion:
             self._add("v1", "Service", f"{name[:50]}-published", spec=spec)
 
 
-def _set(**fields: Any) -> Data:
+def _non_empty(**fields: Any) -> Data:
     """The fields that have a value."""
     return {name: value for name, value in fields.items() if value}
 
 
-def _memory(size: int | str | None) -> Data:
+def _memory_volume(size: int | str | None) -> Data:
     """A volume in memory, with a limit if ``size`` is a positive number of bytes."""
-    return {"emptyDir": _set(medium="Memory", sizeLimit=_resources({"memory": size}).get("memory"))}
+    return {"emptyDir": _non_empty(medium="Memory", sizeLimit=_resources({"memory": size}).get("memory"))}
 
 
 def _name(text: str) -> str:
@@ -331,7 +335,7 @@ def _seconds(duration: str) -> int:
 def _resources(amounts: Data) -> Data:
     size = int(amounts.get("memory") or 0)
     memory = f"{size >> 20}Mi" if not size % (1 << 20) else str(size)
-    return _set(cpu=amounts.get("cpus") and f"{round(amounts['cpus'] * 1000)}m", memory=size > 0 and memory)
+    return _non_empty(cpu=amounts.get("cpus") and f"{round(amounts['cpus'] * 1000)}m", memory=size > 0 and memory)
 
 
 def _probe(health: Data) -> Data:
@@ -339,7 +343,7 @@ def _probe(health: Data) -> Data:
     kind, *words = health.get("test") or ["NONE"]
     if kind == "NONE" or not words or health.get("disable"):
         return {}
-    return _set(
+    return _non_empty(
         exec={"command": ["/bin/sh", "-c", " ".join(words)] if kind == "CMD-SHELL" else words},
         periodSeconds=_seconds(health.get("interval", "0")),
         timeoutSeconds=_seconds(health.get("timeout", "30s")),

@@ -143,7 +143,7 @@ def _as_list(value: Any) -> Any:
     return value if isinstance(value, list) else [value]
 
 
-def _words(value: Any) -> Any:
+def _split_command(value: Any) -> Any:
     if not isinstance(value, str):
         return value
     if "\u00a0" in value.partition(" ")[0]:
@@ -280,7 +280,12 @@ _FILES = [
     )
 ]
 _HOOKS = [
-    {"command": (_words, [_text]), **_all(_text, "user working_dir"), "privileged": _flag, "environment": _VARIABLES}
+    {
+        "command": (_split_command, [_text]),
+        **_all(_text, "user working_dir"),
+        "privileged": _flag,
+        "environment": _VARIABLES,
+    }
 ]
 _REQUEST = {
     "count": lambda value: -1 if value == "all" else _integer(value),
@@ -360,7 +365,7 @@ _SERVICE = {
     **_all([_text], "security_opt volumes_from"),
     **_all(_TEXTS, "dns dns_search tmpfs"),
     **_all(_LABELS, "labels annotations sysctls storage_opt"),
-    **_all((_words, [_text]), "command entrypoint"),
+    **_all((_split_command, [_text]), "command entrypoint"),
     **_all(_FILES, "secrets configs"),
     **_all(_HOOKS, "post_start pre_stop"),
     **_all(_any, "blkio_config credential_spec provider models pre_start"),

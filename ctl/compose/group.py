@@ -7,7 +7,7 @@ from functools import cache, cached_property
 from pathlib import Path
 from typing import Any
 
-from ctl.compose.containers import Container, containers_of, say
+from ctl.compose.containers import Container, containers_of, report_progress
 from ctl.compose.project import Project
 from ctl.container.engine import Client, connect
 from ctl.errors import fail
@@ -55,7 +55,7 @@ class Session:
 
     def __init__(self, context: Any) -> None:
         self.context = context
-        self._warn = cache(lambda text: say(f"Warning: {text}"))
+        self._warn = cache(lambda text: report_progress(f"Warning: {text}"))
 
     @cached_property
     def client(self) -> Client:

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any
 
 from ctl.compose.bodies import PROJECT, SERVICE
-from ctl.compose.containers import say, warn_of_keys
+from ctl.compose.containers import report_progress, warn_unsupported_keys
 from ctl.compose.project import Project
 from ctl.compose.support import UP
 from ctl.container.engine import Client
@@ -30,7 +30,7 @@ def find(client: Client, path: str) -> Any:
         return None
 
 
-def provide(
+def ensure_images(
     context: Any, client: Client, project: Project, builds: bool | None, policy: str | None, quiet_pull: bool = False
 ) -> None:
     """Pull or build the images that are missing, and those that a pull policy asks for.
@@ -48,7 +48,7 @@ def provide(
         elif "image" in service and (
             pull_policy == "always" or (is_missing and pull_policy != "never" and reference not in built)
         ):
-            say(f"Image {reference} Pulling")
+            report_progress(f"Image {reference} Pulling")
             pull(client, reference, service.get("platform", ""), quiet_pull)
     with redirect_stdout(sys.stderr):  # stdout is for the containers
         build(context, project, unbuilt)
@@ -66,15 +66,15 @@ def build(context: Any, project: Project, names: Sequence[str], flags: Sequence[
                 fail(f'service "{name}" is built on "{other}", which must be another service with a build section')
             names += [other] if other not in names else []
     for name in TopologicalSorter(graph).static_order():
-        say(f"Image {project.image_of(name)} Building")
-        warn_of_keys("service", name, UP.unsupported("services", {"build": services[name]["build"]}))
+        report_progress(f"Image {project.image_of(name)} Building")
+        warn_unsupported_keys("service", name, UP.unsupported("services", {"build": services[name]["build"]}))
         with tempfile.TemporaryDirectory() as scratch:
-            args = ["build", *_words(project, name, services[name], Path(scratch)), *flags]
+            args = ["build", *_build_args(project, name, services[name], Path(scratch)), *flags]
             command, _, values = read(image, args, lambda: context)
             command.run(context, **values)
 
 
-def _words(project: Project, name: str, service: Any, scratch: Path) -> list[str]:
+def _build_args(project: Project, name: str, service: Any, scratch: Path) -> list[str]:
     """The arguments of ``ctl image build``. The files that they name are written to ``scratch``."""
     build = service["build"]
     dockerfile = build.get("dockerfile")

@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any
 
 from ctl.compose.bodies import FILES, PROJECT
-from ctl.compose.containers import Container, containers_of, say
+from ctl.compose.containers import Container, containers_of, report_progress
 from ctl.compose.fields import Data
 from ctl.compose.group import INDEX, SERVICES, Session, compose_command
 from ctl.compose.logs import Logs
@@ -41,10 +41,10 @@ def ps(
     if quiet or services:
         warn_ignored("with --quiet or --services", {"--format": form})
         warn_ignored("with --quiet", {"--services": quiet and services})
-        _lines(dict.fromkeys(container.id if quiet else container.service for container in selected))
+        _print_lines(dict.fromkeys(container.id if quiet else container.service for container in selected))
     else:
         records = [_row(session, container) for container in selected]
-        cli.echo(rows.shown(records, form, COLUMNS | {"RunningFor": "CREATED"}), nl=False)
+        cli.echo(rows.format_rows(records, form, COLUMNS | {"RunningFor": "CREATED"}), nl=False)
 
 
 def _row(session: Session, container: Container) -> Data:
@@ -68,7 +68,7 @@ def _row(session: Session, container: Container) -> Data:
     }
 
 
-def _lines(words: Any) -> None:
+def _print_lines(words: Any) -> None:
     cli.echo("".join(f"{word}\n" for word in words), nl=False)
 
 
@@ -88,7 +88,7 @@ def ls(session: Session, every: bool, quiet: bool, form: str) -> None:
     text = (
         json.dumps(records) + "\n"
         if form == "json" and not quiet
-        else rows.shown(records, "{{.Name}}" if quiet else form, columns)
+        else rows.format_rows(records, "{{.Name}}" if quiet else form, columns)
     )
     cli.echo(text, nl=False)
 
@@ -160,7 +160,7 @@ def config(session: Session, names: Sequence[str], output: Path | None, form: st
     if requested := [kind for kind, is_set in lists.items() if is_set]:
         others = {f"--{kind}": True for kind in requested[1:]}
         warn_ignored(f"with --{requested[0]}", {**others, "--output": output, "--format": form != "yaml"})
-        _lines(sorted(known[requested[0]]))
+        _print_lines(sorted(known[requested[0]]))
     elif not quiet:
         text = json.dumps({key: value for key, value in model.items() if value}, indent=2).replace("$", "$$")
         _write(text + "\n" if form == "json" else dump(json.loads(text)), output)
@@ -180,7 +180,7 @@ def convert(session: Session, names: Sequence[str], output: Path | None) -> None
     conversion = Conversion(session.project(names).choose(names))
     _write(conversion.text(), output)
     for note in conversion.notes:
-        say(f"Warning: {note}")
+        report_progress(f"Warning: {note}")
 
 
 def _write(text: str, output: Path | None) -> None:

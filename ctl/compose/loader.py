@@ -17,8 +17,8 @@ import yaml
 from control.api import yamltext
 from ctl.compose.fields import FILE, Data, long_form, unknown_mount_options
 from ctl.compose.limits import DEPTH_MAX, TEXT_MAX, Budget
-from ctl.compose.merging import Place, merge
-from ctl.compose.project import RESOURCES, Project, check, complete
+from ctl.compose.merging import KeyPath, merge
+from ctl.compose.project import RESOURCES, Project, apply_defaults, check
 from ctl.compose.variables import Warn, interpolate, parse_env_file
 from ctl.console.reading import read_text, text_of
 from ctl.errors import fail
@@ -82,10 +82,10 @@ def load(options: Options, cwd: Path, environment: Mapping[str, str], warn: Warn
         reader = reader.with_env_files(directory)
     reader, variables = replace(reader, directory=directory), reader.variables
     documents = reader.documents(files)
-    name = _name(options.project_name or variables.get("COMPOSE_PROJECT_NAME", ""), documents, reader)
+    name = _project_name(options.project_name or variables.get("COMPOSE_PROJECT_NAME", ""), documents, reader)
     variables["COMPOSE_PROJECT_NAME"] = name
     model = reader.merged(documents)
-    complete(model, name)
+    apply_defaults(model, name)
     if model.get("models"):
         warn("ctl compose ignores the unsupported top-level key models")
     profiles = {*(options.profiles or map(str.strip, variables.get("COMPOSE_PROFILES", "").split(",")))}
@@ -127,7 +127,7 @@ def _find_files(start: Path) -> list[Path]:
     fail(f"there is no compose.yaml in {start} or its parents: change to the project directory, or use -f")
 
 
-def _name(explicit: str, documents: Sequence[tuple[Path, Any]], reader: "_Reader") -> str:
+def _project_name(explicit: str, documents: Sequence[tuple[Path, Any]], reader: "_Reader") -> str:
     if explicit and not re.fullmatch(r"[a-z0-9][a-z0-9_-]*", explicit):
         fail(f'invalid project name "{explicit}": use lowercase letters and digits, and "-" or "_" after the first')
     name = reader.directory.name
@@ -169,7 +169,7 @@ class _Reader:
     budget: Budget
     including: tuple[Path, ...] = ()
     """The files that include these."""
-    _bases: dict[Path, tuple[Data, list[Place]]] = field(default_factory=dict)
+    _bases: dict[Path, tuple[Data, list[KeyPath]]] = field(default_factory=dict)
     """Cache of the parsed files that ``extends`` refers to."""
 
     def __deepcopy__(self, memo: object) -> "_Reader":
@@ -226,17 +226,17 @@ class _Reader:
                 options["device"] = long_form(options["device"], Path, self.directory)
         return {key: value for key, value in model.items() if key not in ("name", "version")}
 
-    def _merge(self, base: Data, later: Data, resets: Sequence[Place] = ()) -> Data:
+    def _merge(self, base: Data, later: Data, resets: Sequence[KeyPath] = ()) -> Data:
         self.budget.charge(base, later)
         return merge(base, later, resets)
 
-    def parse(self, file: Path, document: Any) -> tuple[Data, list[Place]]:
+    def parse(self, file: Path, document: Any) -> tuple[Data, list[KeyPath]]:
         """Return a document in its long form, and the paths of its ``!reset`` and ``!override`` tags."""
-        resets: list[Place] = []
+        resets: list[KeyPath] = []
         with _error_context(file):
             return long_form(self._interpolate(document, (), resets), FILE, self.directory), resets
 
-    def _interpolate(self, value: Any, at: Place, resets: list[Place]) -> Any:
+    def _interpolate(self, value: Any, at: KeyPath, resets: list[KeyPath]) -> Any:
         if isinstance(value, _Tagged):
             resets += [at] if at else []
             value = value.value
@@ -257,7 +257,7 @@ class _Reader:
             raise ValueError(f"{'.'.join(at)}: {err}") from None
         return value
 
-    def _resolve_extends(self, file: Path, model: Data, resets: list[Place], key: str, chain: Place = ()) -> Data:
+    def _resolve_extends(self, file: Path, model: Data, resets: list[KeyPath], key: str, chain: KeyPath = ()) -> Data:
         """Merge a service of ``model`` into the one that it extends. ``chain`` lists the services that extend it."""
         if (step := f"{key} in {file}") in chain:
             fail(f"circular reference of extends: {' -> '.join((*chain, step))}")

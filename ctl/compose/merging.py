@@ -10,7 +10,7 @@ from typing import Any
 
 from ctl.compose.fields import Data
 
-Place = tuple[str, ...]
+KeyPath = tuple[str, ...]
 """The keys that lead to a value."""
 
 _REPLACED = ("command", "entrypoint", "test")
@@ -25,7 +25,7 @@ _IDENTITIES: dict[str, Callable[[Data], Any]] = {
 }
 
 
-def merge(base: Data, later: Data, resets: Iterable[Place] = ()) -> Data:
+def merge(base: Data, later: Data, resets: Iterable[KeyPath] = ()) -> Data:
     """Return a copy of ``base`` with the values of ``later``. ``resets`` are the paths that have ``!reset`` or
     ``!override`` in ``later``; their values in ``base`` are discarded."""
     base = deepcopy(base)
@@ -35,14 +35,14 @@ def merge(base: Data, later: Data, resets: Iterable[Place] = ()) -> Data:
             parent = parent.get(key) if isinstance(parent, dict) else None
         if isinstance(parent, dict):
             parent.pop(last, None)
-    return dict(_merged("", base, later))
+    return dict(_merge_values("", base, later))
 
 
-def _merged(key: str, base: Any, later: Any) -> Any:
+def _merge_values(key: str, base: Any, later: Any) -> Any:
     if isinstance(later, dict):
         if not isinstance(base, dict) or (key == "logging" and _has_other_driver(base, later)):
             base = {}
-        return base | {name: _merged(name, base.get(name), value) for name, value in later.items()}
+        return base | {name: _merge_values(name, base.get(name), value) for name, value in later.items()}
     if isinstance(later, list) and key not in _REPLACED:
         return _unique(key, [*(base if isinstance(base, list) else ()), *later])
     return later

@@ -107,7 +107,7 @@ def replicas_of(service: Data) -> int:
     return int(service.get("scale", service.get("deploy", {}).get("replicas", 1)))
 
 
-def complete(model: Data, name: str) -> None:
+def apply_defaults(model: Data, name: str) -> None:
     """Add the defaults to the merged files of the project ``name``, and check them. Raises CtlError."""
     for kind in ("services", *RESOURCES):
         for key in model.setdefault(kind, {}):

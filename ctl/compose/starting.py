@@ -8,7 +8,13 @@ from pathlib import Path
 from typing import Any
 
 from ctl.compose import bodies, images
-from ctl.compose.containers import containers_of, in_reverse, remove_container, say, stop_container
+from ctl.compose.containers import (
+    containers_of,
+    remove_container,
+    report_progress,
+    run_in_reverse_order,
+    stop_container,
+)
 from ctl.compose.fields import FILE, long_form, unknown_mount_options
 from ctl.compose.group import INDEX, SERVICES, TIMEOUT, Session, compose_command
 from ctl.compose.logs import Logs
@@ -42,7 +48,7 @@ CREATION = cli.options(
     cli.option("--scale", "scales", multiple=True, metavar="SERVICE=N", help="Scale SERVICE to N; repeatable."),
     cli.option("--remove-orphans", is_flag=True, envvar="COMPOSE_REMOVE_ORPHANS", help="Remove undefined services."),
 )
-PROGRAM = cli.options(
+PROCESS_OPTIONS = cli.options(
     cli.option("-d", "--detach", is_flag=True, help="Run in the background."),
     cli.option("-e", "--env", "variables", multiple=True, metavar="NAME[=VALUE]", help="Set a variable; repeatable."),
     cli.option("-u", "--user", metavar="USER", help="Run as this user."),
@@ -117,12 +123,12 @@ def up(
 
 
 def _stop(session: Session, project: Project, timeout: int | None) -> None:
-    say("Stopping the containers; press Ctrl-C to kill them")
+    report_progress("Stopping the containers; press Ctrl-C to kill them")
     containers = [
         container for name in project.services for container in containers_of(session.client, project.name, name)
     ]
     try:
-        in_reverse(containers, lambda container: stop_container(session.client, container, timeout, project))
+        run_in_reverse_order(containers, lambda container: stop_container(session.client, container, timeout, project))
     except KeyboardInterrupt:
         for container in containers:
             with suppress(DaemonError):  # it has stopped
@@ -157,7 +163,7 @@ def _create(
             fail(f"--scale {name}={number}: expected SERVICE=NUMBER, with one of {', '.join(project.services)}")
         project.services[name]["scale"] = int(number)
     check(project)
-    images.provide(session.context, session.client, project, builds, policy, quiet_pull)
+    images.ensure_images(session.context, session.client, project, builds, policy, quiet_pull)
     for orphan in containers_of(session.client, project.name):
         if orphan.service in project.services | project.inactive:
             continue
@@ -165,7 +171,7 @@ def _create(
             stop_container(session.client, orphan, timeout, None)
             remove_container(session.client, orphan)
         else:
-            say(f"Warning: found orphan container {orphan.name}; --remove-orphans removes it")
+            report_progress(f"Warning: found orphan container {orphan.name}; --remove-orphans removes it")
     steps = Up(session.client, project, timeout)
     steps.create_resources()
     steps.create(lambda name: None if recreates and names and name not in names else recreates, renews)
@@ -191,14 +197,14 @@ def restart(session: Session, names: Sequence[str], timeout: int | None) -> None
     if project and names:
         names = [*names, *project.restarted_with(names)]
         containers = session.replicas(names)[1]
-    in_reverse(containers, lambda container: stop_container(session.client, container, timeout, project))
+    run_in_reverse_order(containers, lambda container: stop_container(session.client, container, timeout, project))
     if containers:
         labelled = bodies.project_of([container.labels for container in containers])
         Up(session.client, project.choose(names, with_dependencies=False) if project else labelled).start()
 
 
 @compose_command("run", options_first=True)
-@PROGRAM
+@PROCESS_OPTIONS
 @cli.argument("command", nargs=-1, metavar="[COMMAND...]")
 @IMAGES
 @NO_DEPS
@@ -225,14 +231,16 @@ def run(session: Session, name: str, command: Sequence[str], no_deps: bool, **fl
     resets = [("deploy", "restart_policy"), *([] if flags["service_ports"] else [("ports",)])]
     try:
         for option in (option for text in flags["volumes"] for option in unknown_mount_options(text)):
-            say(f"Warning: the option {option} of --volume has no effect")
+            report_progress(f"Warning: the option {option} of --volume has no effect")
         service = merge(project.services[name], long_form(changes, FILE["services"]["*"], Path.cwd()), resets)
     except ValueError as err:
         fail(str(err))
     for mount in service["volumes"]:
         if mount["type"] == "volume" and mount.get("source"):
             project.model["volumes"].setdefault(mount["source"], {"name": mount["source"]})
-    images.provide(session.context, session.client, project, flags["builds"], flags["policy"], flags["quiet_pull"])
+    images.ensure_images(
+        session.context, session.client, project, flags["builds"], flags["policy"], flags["quiet_pull"]
+    )
     Up(session.client, project).create_resources()
     others = [other for other in project.services if other != name]
     if others:
@@ -261,7 +269,7 @@ def _has_terminal(flags: Any) -> bool:
 
 
 @compose_command("exec", options_first=True)
-@PROGRAM
+@PROCESS_OPTIONS
 @cli.argument("command", nargs=-1, required=True, metavar="COMMAND...")
 @INDEX
 @cli.option("--privileged", is_flag=True, help="Give the process all capabilities.")
@@ -300,4 +308,4 @@ def pull(session: Session, names: Sequence[str]) -> None:
     """Pull the images of the services that have no build section."""
     project = session.project(names).choose(names, with_dependencies=False)
     if pulled := [name for name, service in project.services.items() if "build" not in service]:
-        images.provide(session.context, session.client, project.choose(pulled, False), False, "always")
+        images.ensure_images(session.context, session.client, project.choose(pulled, False), False, "always")

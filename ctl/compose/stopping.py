@@ -3,12 +3,12 @@
 from collections.abc import Sequence
 
 from ctl.compose.bodies import PROJECT
-from ctl.compose.containers import Container, in_reverse, remove_container, say, stop_container
+from ctl.compose.containers import Container, remove_container, report_progress, run_in_reverse_order, stop_container
 from ctl.compose.group import SERVICES, TIMEOUT, Session, compose_command
 from ctl.compose.project import Project
 from ctl.container.engine import Client
 from ctl.container.errors import DaemonError
-from ctl.container.prompts import agreed
+from ctl.container.prompts import confirm
 from ctl.parsing import cli
 
 
@@ -41,7 +41,7 @@ def down(
         stop_container(client, container, timeout, project)
         remove_container(client, container, volumes)
 
-    in_reverse([*filter(is_selected, containers)], take_down)
+    run_in_reverse_order([*filter(is_selected, containers)], take_down)
     project = project and project.choose(names, with_dependencies=False)
     filters = {"label": [f"{PROJECT}={name}"]}
     for network in client.get("/networks", filters=filters):
@@ -70,12 +70,12 @@ def _remove(client: Client, kind: str, name: str) -> None:
     """Remove a network, volume or image, unless it is already removed or still in use."""
     try:
         client.delete(f"/{kind}s/{name}")
-        say(f"{kind.title()} {name} Removed")
+        report_progress(f"{kind.title()} {name} Removed")
     except DaemonError as err:
         if err.status not in (403, 404, 409):
             raise
         if err.status != 404:
-            say(f"{kind.title()} {name} is still in use")
+            report_progress(f"{kind.title()} {name} is still in use")
 
 
 @compose_command("stop")
@@ -84,7 +84,7 @@ def _remove(client: Client, kind: str, name: str) -> None:
 def stop(session: Session, names: Sequence[str], timeout: int | None) -> None:
     """Stop the services' containers without removing them."""
     project, containers = session.replicas(names)
-    in_reverse(containers, lambda container: stop_container(session.client, container, timeout, project))
+    run_in_reverse_order(containers, lambda container: stop_container(session.client, container, timeout, project))
 
 
 @compose_command("kill")
@@ -95,7 +95,7 @@ def kill(session: Session, names: Sequence[str], signal: str) -> None:
     for container in session.replicas(names)[1]:
         if container.is_up:
             session.client.post(f"{container.path}/kill", signal=signal)
-            say(f"Container {container.name} Killed")
+            report_progress(f"Container {container.name} Killed")
 
 
 @compose_command("rm")
@@ -107,7 +107,7 @@ def rm(session: Session, names: Sequence[str], force: bool, stops: bool, volumes
     """Remove the services' stopped containers."""
     project, containers = session.replicas(names)
     containers = [container for container in containers if stops or not container.is_up]
-    if containers and (force or agreed(f"This will remove {', '.join(container.name for container in containers)}.")):
-        in_reverse(containers, lambda container: stop_container(session.client, container, None, project))
+    if containers and (force or confirm(f"This will remove {', '.join(container.name for container in containers)}.")):
+        run_in_reverse_order(containers, lambda container: stop_container(session.client, container, None, project))
         for container in containers:
             remove_container(session.client, container, volumes)

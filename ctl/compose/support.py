@@ -85,64 +85,68 @@ def _unsupported(
             yield from _unsupported(value[key], shape[key], f"{path}.{key}".lstrip("."), supported, groups)
 
 
-def _below(parents: str, keys: str) -> str:
+def _nested_keys(parents: str, keys: str) -> str:
     return " ".join(f"{parent}.{key}" for parent in parents.split() for key in keys.split())
 
 
-def _words(*parts: str) -> str:
+def _join(*parts: str) -> str:
     return " ".join(parts)
 
 
-_COMMON = _words(
+_COMMON = _join(
     "image command entrypoint environment working_dir tty stdin_open user group_add cap_add cap_drop privileged",
     "read_only security_opt sysctls hostname container_name extra_hosts links labels annotations scale deploy.replicas",
     "cpus mem_limit mem_reservation shm_size tmpfs stop_grace_period networks.aliases depends_on.condition",
-    _below("deploy.resources.limits", "cpus memory"),
+    _nested_keys("deploy.resources.limits", "cpus memory"),
     "deploy.resources.reservations.memory",
-    _below("healthcheck", "test interval timeout retries disable"),
-    _below("ports", "target published host_ip protocol"),
-    _below("volumes", "type source target read_only volume.subpath tmpfs.size"),
-    _below("secrets configs", "source target mode"),
+    _nested_keys("healthcheck", "test interval timeout retries disable"),
+    _nested_keys("ports", "target published host_ip protocol"),
+    _nested_keys("volumes", "type source target read_only volume.subpath tmpfs.size"),
+    _nested_keys("secrets configs", "source target mode"),
 )
 _COMMON_NO_ACTION = f"{RESOLVED} develop deploy.mode=replicated volumes.consistency volumes.bind.selinux"
 _FILES = {"secrets": "file environment external name", "configs": "file environment content external name"}
 
 UP = Support(
     implemented={
-        "services": _words(
+        "services": _join(
             _COMMON,
             "platform attach restart init domainname stop_signal expose mac_address external_links volumes_from",
             "pull_policy=always|never|missing|if_not_present|build",
             "network_mode ipc pid uts userns_mode cgroup cgroup_parent runtime isolation dns dns_opt dns_search",
             "cpuset cpu_shares cpu_quota cpu_period cpu_count cpu_percent cpu_rt_period cpu_rt_runtime pids_limit",
             "memswap_limit mem_swappiness oom_score_adj oom_kill_disable storage_opt device_cgroup_rules ulimits",
-            _below("build", "context dockerfile dockerfile_inline args labels tags target network no_cache pull ssh"),
-            _below("build", "extra_hosts platforms additional_contexts secrets.source secrets.target"),
-            _below("deploy", "resources.limits.pids restart_policy.condition restart_policy.max_attempts"),
-            _below("gpus deploy.resources.reservations.devices", "driver count device_ids capabilities options"),
-            _below("depends_on", "restart required"),
-            _below("devices", "source target permissions"),
-            _below("healthcheck", "start_period start_interval"),
-            _below("logging", "driver options"),
-            _below("networks", "ipv4_address ipv6_address link_local_ips mac_address interface_name driver_opts"),
-            _below("networks", "priority gw_priority"),
-            _below("post_start pre_stop", "command user working_dir privileged environment"),
-            _below("secrets configs", "uid gid"),
-            _below("volumes", "bind.create_host_path bind.propagation bind.recursive volume.nocopy volume.labels"),
+            _nested_keys(
+                "build", "context dockerfile dockerfile_inline args labels tags target network no_cache pull ssh"
+            ),
+            _nested_keys("build", "extra_hosts platforms additional_contexts secrets.source secrets.target"),
+            _nested_keys("deploy", "resources.limits.pids restart_policy.condition restart_policy.max_attempts"),
+            _nested_keys("gpus deploy.resources.reservations.devices", "driver count device_ids capabilities options"),
+            _nested_keys("depends_on", "restart required"),
+            _nested_keys("devices", "source target permissions"),
+            _nested_keys("healthcheck", "start_period start_interval"),
+            _nested_keys("logging", "driver options"),
+            _nested_keys("networks", "ipv4_address ipv6_address link_local_ips mac_address interface_name driver_opts"),
+            _nested_keys("networks", "priority gw_priority"),
+            _nested_keys("post_start pre_stop", "command user working_dir privileged environment"),
+            _nested_keys("secrets configs", "uid gid"),
+            _nested_keys(
+                "volumes", "bind.create_host_path bind.propagation bind.recursive volume.nocopy volume.labels"
+            ),
             "volumes.tmpfs.mode",
         ),
-        "networks": _words(
+        "networks": _join(
             "name external driver driver_opts labels internal attachable enable_ipv4 enable_ipv6",
-            _below("ipam", "driver options config.subnet config.gateway config.ip_range config.aux_addresses"),
+            _nested_keys("ipam", "driver options config.subnet config.gateway config.ip_range config.aux_addresses"),
         ),
         "volumes": "name external driver driver_opts labels",
         **_FILES,
     },
     no_action={
-        "services": _words(
+        "services": _join(
             _COMMON_NO_ACTION,
-            _below("ports", "name app_protocol mode=ingress|host"),
-            _below("build", "provenance=false sbom=false privileged=false isolation=default"),
+            _nested_keys("ports", "name app_protocol mode=ingress|host"),
+            _nested_keys("build", "provenance=false sbom=false privileged=false isolation=default"),
         ),
     },
 )
@@ -151,7 +155,7 @@ engine reports the fields that it does not support."""
 
 CONVERT = Support(
     implemented={
-        "services": _words(
+        "services": _join(
             _COMMON,
             "pull_policy=always|never|missing|if_not_present|build network_mode=none",
             "deploy.resources.reservations.cpus ports.app_protocol",
@@ -161,7 +165,7 @@ CONVERT = Support(
         **_FILES,
     },
     no_action={
-        "services": _words(
+        "services": _join(
             _COMMON_NO_ACTION,
             "build attach expose restart=always|unless-stopped ports.mode=ingress healthcheck.start_period",
             "depends_on.restart depends_on.required volumes.bind.create_host_path volumes.volume.nocopy",

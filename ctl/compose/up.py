@@ -12,12 +12,12 @@ from ctl.compose import bodies
 from ctl.compose.containers import (
     Container,
     containers_of,
-    in_order,
     remove_container,
+    report_progress,
     run_hooks,
-    say,
+    run_in_dependency_order,
     stop_container,
-    warn_of_keys,
+    warn_unsupported_keys,
 )
 from ctl.compose.fields import Data
 from ctl.compose.images import find
@@ -49,7 +49,7 @@ class Up:
         engine completes a request even if its client exits, so the caller would miss a container that is just starting.
         A second interrupt does not wait."""
         try:
-            in_order(self._graph, work)
+            run_in_dependency_order(self._graph, work)
         except KeyboardInterrupt:
             with self._changed:
                 self.cancelled.set()
@@ -74,20 +74,22 @@ class Up:
         """Create the networks and volumes that are missing."""
         for section in RESOURCES:
             for key, resource in self._project.used(section).items():
-                warn_of_keys(section[:-1], key, bodies.ignored_resource_keys(section, resource))
+                warn_unsupported_keys(section[:-1], key, bodies.ignored_resource_keys(section, resource))
         for kind, body_of in (("network", bodies.network_body), ("volume", bodies.volume_body)):
             for key, resource in self._project.used(f"{kind}s").items():
                 name, body = resource["name"], body_of(self._project, key)
                 existing = find(self._client, f"/{kind}s/{name}")
                 if existing and existing["Name"] == name:  # a network also matches by ID prefix
                     if not resource.get("external") and _differs(body, existing):
-                        say(f"Warning: {kind} {name} exists with other settings, and keeps them until it is removed")
+                        report_progress(
+                            f"Warning: {kind} {name} exists with other settings, and keeps them until it is removed"
+                        )
                 elif resource.get("external"):
                     fail(f"external {kind} {name} not found: create it with 'ctl container {kind} create {name}'")
                 else:
                     if warning := self._client.post(f"/{kind}s/create", body).get("Warning"):
-                        say(f"Warning: {kind} {name}: {warning}")
-                    say(f"{kind.title()} {name} Created")
+                        report_progress(f"Warning: {kind} {name}: {warning}")
+                    report_progress(f"{kind.title()} {name} Created")
 
     def create(self, recreates: Callable[[str], bool | None] = lambda name: None, renews_volumes: bool = False) -> None:
         """Scale each service to its replica count, and recreate containers whose settings or image have changed.
@@ -115,7 +117,7 @@ class Up:
             body["Labels"][bodies.NUMBER] = str(number)
             if index >= len(existing):
                 self.create_container(container_name, service, body)
-                say(f"Container {container_name} Created")
+                report_progress(f"Container {container_name} Created")
                 continue
             old = existing[index]
             has_changed = any(old.labels.get(label) != body["Labels"][label] for label in (bodies.HASH, bodies.IMAGE))
@@ -147,7 +149,7 @@ class Up:
             raise
         self._client.post(f"/containers/{new}/rename", name=name)
         self._replaced.add(old.service)
-        say(f"Container {name} Recreated")
+        report_progress(f"Container {name} Recreated")
 
     def body_of(self, name: str, service: Data, aliases: list[str]) -> Data:
         """The request body that creates a container, with references to other services resolved to containers."""
@@ -164,7 +166,7 @@ class Up:
         service["links"] += service.get("external_links", ())
         service["security_opt"] = [self._with_profile(option) for option in service.get("security_opt", ())]
         body = bodies.container_body(self._project, name, service, aliases)
-        warn_of_keys("service", name, bodies.ignored_keys(self._project, service))
+        warn_unsupported_keys("service", name, bodies.ignored_keys(self._project, service))
         body["Labels"][bodies.IMAGE] = self._client.get(f"/images/{body['Image']}/json")["Id"]
         return body
 
@@ -191,7 +193,7 @@ class Up:
             has_files = bool(tar.getmembers())
         created = self._client.post("/containers/create", body, name=name, platform=service.get("platform"))
         for warning in created.get("Warnings") or ():
-            say(f"Warning: {warning}")
+            report_progress(f"Warning: {warning}")
         try:
             if has_files:
                 self._client.open("PUT", f"/containers/{created['Id']}/archive", [archive.getvalue()], path="/").read()
@@ -212,7 +214,7 @@ class Up:
                 with self._changing(name):
                     if starts:
                         self._client.post(f"{container.path}/{'restart' if container.is_up else 'start'}")
-                    say(f"Container {container.name} {'Started' if starts else 'Running'}")
+                    report_progress(f"Container {container.name} {'Started' if starts else 'Running'}")
                     follow(container, since)
                 if starts:
                     run_hooks(self._client, container, service, "post_start")
@@ -228,7 +230,7 @@ class Up:
             except CtlError as err:
                 if dependency["required"]:
                     fail(f"dependency failed to start: {err}")
-                say(f"Warning: the optional dependency {other} failed to start: {err}")
+                report_progress(f"Warning: the optional dependency {other} failed to start: {err}")
 
     def wait(self) -> None:
         """Wait until all services are running and healthy, or have completed if another one depends on that."""

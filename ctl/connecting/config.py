@@ -36,7 +36,7 @@ def render_config(
     }
 
 
-def merged(fresh: dict[str, Any], old: dict[str, Any]) -> dict[str, Any]:
+def merge_config(fresh: dict[str, Any], old: dict[str, Any]) -> dict[str, Any]:
     """Return ``fresh`` with the entries that users added to ``old``, and with its current context. Pure."""
     merged = {**fresh, "current-context": old.get("current-context") or fresh["current-context"]}
     for section in ("clusters", "users", "contexts"):
@@ -53,7 +53,7 @@ def target_of(context: "GlobalFlags") -> "Target":
 
     path = context.config or context.layout.config
     try:
-        target = configured(context)
+        target = configured_target(context)
     except (FileNotFoundError, CtlError) as err:
         if context.server and context.config is None:
             target = Target(context.server, None)
@@ -78,7 +78,7 @@ def target_of(context: "GlobalFlags") -> "Target":
     )
 
 
-def configured(context: "GlobalFlags") -> "Target":
+def configured_target(context: "GlobalFlags") -> "Target":
     """Server, credentials and namespace of the selected context. Raises ConfigError, and what ``source_of`` raises."""
     from control.client.config import target_in
     from ctl.connecting.contexts import source_of

@@ -47,7 +47,7 @@ class Context(GlobalFlags):
     def client(self, blocking: bool = False, server: str = "", timeout_s: float | None = None) -> Client:
         """A client of the apiserver; use it with ``async with``. Raises NoCluster as ``target``.
 
-        ``blocking``: the caller uses ``knarr.rpc.calls.finish`` instead of an event loop. ``server``: use only this API
+        ``blocking``: the caller uses ``knarr.rpc.calls.run_blocking`` instead of an event loop. ``server``: use only this API
         server. ``timeout_s``: the request timeout, unless the user has set one.
         """
         from control.client import Client
@@ -160,7 +160,7 @@ class Context(GlobalFlags):
         if explicit := self._explicit_runtime:
             return explicit
         path = os.fspath(self.layout.runtime_socket) if self.state_dir else RUNTIME_SOCKET
-        if listens(path):  # avoids importing gRPC's health service and most of ctl.lab
+        if is_listening(path):  # avoids importing gRPC's health service and most of ctl.lab
             return f"unix://{path}"
         is_elsewhere, is_used = self.note_other_state_dir(), self.layout.settings.exists()
         if is_listing and (is_elsewhere or not is_used):
@@ -174,10 +174,10 @@ class Context(GlobalFlags):
 
         return ensure_runtime(self.layout)
 
-    def held_engine(self) -> str:
+    def listening_engine_socket(self) -> str:
         """The Docker Engine API socket if the state directory's runtime is selected and listens on it; else empty."""
         path = f"{self._run}/docker.sock"
-        return path if self._explicit_runtime in ("", f"unix://{self._run}/cri.sock") and listens(path) else ""
+        return path if self._explicit_runtime in ("", f"unix://{self._run}/cri.sock") and is_listening(path) else ""
 
     def note_other_state_dir(self) -> bool:
         """Print a note and return True if the current context belongs to a cluster in another state directory."""
@@ -191,9 +191,9 @@ class Context(GlobalFlags):
     def neighbours(self) -> list[str]:
         """The CRI endpoints to which images are replicated: those of the cluster's other nodes, and the node's own if
         it uses an external runtime. Empty if a flag or variable selects another runtime."""
-        from knarr.spread import neighbours
+        from knarr.spread import replica_endpoints
 
-        return [] if self._explicit_runtime else neighbours(self.state_dir or DEFAULT_STATE_DIR, self._run)
+        return [] if self._explicit_runtime else replica_endpoints(self.state_dir or DEFAULT_STATE_DIR, self._run)
 
     def store(self) -> tuple[list[str], TLS | None]:
         """The store's client URLs and the credentials for them."""
@@ -230,7 +230,7 @@ def environment_for(state_dir: os.PathLike[str]) -> dict[str, str]:
     return {**inherited, "KNARR_STATE_DIR": os.fspath(state_dir), KUBECONFIG_VARIABLE: "no"}
 
 
-def listens(path: str) -> bool:
+def is_listening(path: str) -> bool:
     """Whether a process accepts connections on the socket ``path``. The socket file of a killed process accepts
     none."""
     import _socket  # loads faster than socket

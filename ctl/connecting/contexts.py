@@ -27,7 +27,7 @@ class Source:
     name: str
 
 
-class Foreign(CtlError):
+class ExternalClusterError(CtlError):
     """The current context belongs to a cluster that ``ctl up`` did not create. ``source`` is where it was found."""
 
     def __init__(self, source: Source, managed: Sequence[str]) -> None:
@@ -47,7 +47,7 @@ def source_of(context: "GlobalFlags") -> Source:
         return _source(context.config, name)
     search = _KubeconfigSearch(name)
     env_files = [
-        path for path in named_files() if path != context.layout.kubeconfig
+        path for path in kubeconfig_env_files() if path != context.layout.kubeconfig
     ]  # ctl has its own config of this cluster
     if context.state_dir is None and (other := search.current(env_files)):
         return other
@@ -94,7 +94,7 @@ def _source(path: Path, name: str) -> Source:
     return Source((path,), config, name or str(config.get("current-context") or ""))
 
 
-def named_files() -> list[Path]:
+def kubeconfig_env_files() -> list[Path]:
     """The files of $KUBECONFIG."""
     return [Path(name) for name in os.environ.get("KUBECONFIG", "").split(":") if name]
 
@@ -123,12 +123,12 @@ class _KubeconfigSearch:
         managed = [
             context_name for context_name, entry in entries(config, "contexts").items() if _supports_grpc(config, entry)
         ]
-        self.refusals.append(Foreign(source, managed))
+        self.refusals.append(ExternalClusterError(source, managed))
         return None
 
     def of_cluster(self, state_dir: Path) -> Source | None:
         """The context that ``ctl up`` added for a cluster whose own config this user may not read."""
-        files = [*named_files(), _home()]
+        files = [*kubeconfig_env_files(), _home()]
         config = self._read(files)
         matching = [
             name
@@ -141,7 +141,7 @@ class _KubeconfigSearch:
 
     def named(self) -> Source | None:
         """The context from the flags, if it belongs to a cluster that ``ctl up`` did not create."""
-        sources = (error.source for error in self.refusals if isinstance(error, Foreign))
+        sources = (error.source for error in self.refusals if isinstance(error, ExternalClusterError))
         return next(sources, None) if self._name else None
 
     def refuse(self) -> None:

@@ -21,11 +21,11 @@ from knarr.text import decode_text
 
 Config = dict[str, Any]
 
-LOCK_PATIENCE_S = 5.0
+LOCK_TIMEOUT_S = 5.0
 LOCK_RETRY_S = 0.05
 
 
-class Kept(str):
+class RawScalar(str):
     """A scalar that keeps its source form: ``0755`` is not 493, and a quoted ``"true"`` is not true."""
 
     node: yaml.ScalarNode
@@ -43,17 +43,17 @@ class _Dumper(yaml.SafeDumper):
         return True
 
 
-def _construct_raw(loader: yaml.SafeLoader, node: yaml.ScalarNode) -> Kept | None:
+def _construct_raw(loader: yaml.SafeLoader, node: yaml.ScalarNode) -> RawScalar | None:
     if node.tag == "tag:yaml.org,2002:null":
         return None
-    scalar = Kept(node.value)
+    scalar = RawScalar(node.value)
     scalar.node = node
     return scalar
 
 
 for _kind in ("str", "int", "float", "bool", "null", "timestamp", "binary"):
     _Loader.add_constructor(f"tag:yaml.org,2002:{_kind}", _construct_raw)
-_Dumper.add_representer(Kept, lambda dumper, value: value.node)
+_Dumper.add_representer(RawScalar, lambda dumper, value: value.node)
 
 
 def parse(text: str) -> Config:
@@ -143,7 +143,7 @@ def _replace(path: Path, text: str) -> None:
 @contextmanager
 def _locked(path: Path) -> Iterator[None]:
     lock = path.with_name(f"{path.name}.lock")
-    deadline = time.monotonic() + LOCK_PATIENCE_S
+    deadline = time.monotonic() + LOCK_TIMEOUT_S
     while True:
         try:
             os.close(os.open(lock, os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0))

@@ -11,7 +11,7 @@ from ctl.container import flags
 from ctl.errors import fail
 from ctl.parsing.words import BOOLEANS
 
-Given = Mapping[str, Any]
+FlagValues = Mapping[str, Any]
 """The values of a command line, by the names of its parameters."""
 
 CONFIG = {
@@ -71,7 +71,7 @@ MOUNT_OPTIONS = {
 """The options of ``--mount`` that are one field in the options of their type."""
 
 
-def config_of(values: Given) -> dict[str, Any]:
+def config_of(values: FlagValues) -> dict[str, Any]:
     """The body of a request that creates a container."""
     if values["auto_remove"] and values["restart"] not in (None, "", "no"):
         fail("conflicting options: cannot specify both --restart and --rm")
@@ -96,7 +96,7 @@ def config_of(values: Given) -> dict[str, Any]:
     }
 
 
-def _host_config(values: Given) -> dict[str, Any]:
+def _host_config(values: FlagValues) -> dict[str, Any]:
     requests = [flags.parse_gpus(text) for text in values["gpus"]]
     if cdi := [text for text in values["device"] if flags.CDI_NAME.fullmatch(text)]:
         requests.append({"Driver": "cdi", "DeviceIDs": cdi})
@@ -120,7 +120,7 @@ def _host_config(values: Given) -> dict[str, Any]:
     return _without_empty(fields) | limits_of(values)
 
 
-def limits_of(values: Given) -> dict[str, Any]:
+def limits_of(values: FlagValues) -> dict[str, Any]:
     """The HostConfig fields that an update can change, for the flags that are set."""
     swap, pids = values["memory_swap"], values["pids_limit"]
     if pids is not None and pids < -1:
@@ -140,7 +140,7 @@ def _without_empty(fields: dict[str, Any]) -> dict[str, Any]:
     return {name: value for name, value in fields.items() if value}
 
 
-def _health_check(values: Given) -> dict[str, Any] | None:
+def _health_check(values: FlagValues) -> dict[str, Any] | None:
     check = {"Test": values["health_cmd"] and ["CMD-SHELL", values["health_cmd"]], "Retries": values["health_retries"]}
     for name in HEALTH_TIMES:
         text = values[f"health_{name.replace('-', '_')}"]
@@ -150,7 +150,7 @@ def _health_check(values: Given) -> dict[str, Any] | None:
     return {"Test": ["NONE"]} if values["no_healthcheck"] else _without_empty(check) or None
 
 
-def _networks(values: Given) -> dict[str, dict[str, Any]]:
+def _networks(values: FlagValues) -> dict[str, dict[str, Any]]:
     """The EndpointSettings of each network, in the order of the flags. ``--ip`` and the like are for the first."""
     first = [(key, values[key.replace("-", "_")]) for key in ("ip", "ip6", "mac-address")]
     first += [("alias", alias) for alias in values["network_alias"]]

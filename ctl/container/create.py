@@ -13,7 +13,7 @@ from ctl.errors import Failure, fail
 from ctl.parsing import cli
 
 
-def number(text: str) -> int:
+def int32(text: str) -> int:
     """A parameter type for 32-bit integers."""
     if not text.removeprefix("-").isdecimal():
         raise ValueError(f"{text!r} is not a valid integer")
@@ -27,12 +27,12 @@ LIMITS = (
     cli.option("-m", "--memory", default="", metavar="BYTES", help="Memory limit: 512m, 1g."),
     cli.option("--memory-swap", default="", metavar="BYTES", help="Memory plus swap; -1 for unlimited swap."),
     cli.option("--cpus", default="", metavar="DECIMAL", help="Number of CPUs."),
-    cli.option("--cpu-period", type=number, default=0, metavar="MICROSECONDS", help="Period of the CPU limit."),
-    cli.option("--cpu-quota", type=number, default=0, metavar="MICROSECONDS", help="CPU time in each period."),
-    cli.option("-c", "--cpu-shares", type=number, default=0, help="CPU shares (relative weight)."),
+    cli.option("--cpu-period", type=int32, default=0, metavar="MICROSECONDS", help="Period of the CPU limit."),
+    cli.option("--cpu-quota", type=int32, default=0, metavar="MICROSECONDS", help="CPU time in each period."),
+    cli.option("-c", "--cpu-shares", type=int32, default=0, help="CPU shares (relative weight)."),
     cli.option("--cpuset-cpus", default="", metavar="CPUS", help="CPUs in which to allow execution: 0-3, 0,1."),
     cli.option("--cpuset-mems", default="", metavar="NODES", help="Memory nodes in which to allow execution."),
-    cli.option("--pids-limit", type=number, metavar="N", help="Maximum number of processes; -1 for unlimited."),
+    cli.option("--pids-limit", type=int32, metavar="N", help="Maximum number of processes; -1 for unlimited."),
     cli.option("--restart", metavar="POLICY", help="Restart policy: no, on-failure[:RETRIES], always, unless-stopped."),
 )
 """The flags that ``update`` also accepts."""
@@ -56,7 +56,7 @@ OPTIONS = (
     *LIMITS,
     cli.option("--ulimit", **_many, metavar="NAME=SOFT[:HARD]", help="A resource limit: nofile=1024:2048."),
     cli.option("--shm-size", default="", metavar="BYTES", help="Size of /dev/shm [64m]."),
-    cli.option("--oom-score-adj", type=number, default=0, metavar="N", help="OOM score adjustment, -1000 to 1000."),
+    cli.option("--oom-score-adj", type=int32, default=0, metavar="N", help="OOM score adjustment, -1000 to 1000."),
     cli.option("--init", is_flag=True, help="Run an init process that forwards signals and reaps processes."),
     cli.option("--entrypoint", metavar="PROGRAM", help='Override the image\'s entrypoint; "" for none.'),
     cli.option("--network", "--net", **_many, metavar="NETWORK", help="bridge, host, none, container:NAME, or a name."),
@@ -90,12 +90,12 @@ OPTIONS = (
     cli.option("--health-cmd", default="", metavar="COMMAND", help="Shell command that checks the health."),
     cli.option("--health-interval", default="", metavar="DURATION", help="Time between checks [30s]."),
     cli.option("--health-timeout", default="", metavar="DURATION", help="Timeout of one check [30s]."),
-    cli.option("--health-retries", type=number, default=0, metavar="N", help="Failures before it is unhealthy [3]."),
+    cli.option("--health-retries", type=int32, default=0, metavar="N", help="Failures before it is unhealthy [3]."),
     cli.option("--health-start-period", default="", metavar="DURATION", help="Startup time when failures are ignored."),
     cli.option("--health-start-interval", default="", metavar="DURATION", help="Check interval during startup [5s]."),
     cli.option("--no-healthcheck", is_flag=True, help="Disable the image's health check."),
     cli.option("--stop-signal", default="", metavar="SIGNAL", help="Signal to stop the container."),
-    cli.option("--stop-timeout", type=number, default=10, metavar="SECONDS", help="Time to wait for a stop [10]."),
+    cli.option("--stop-timeout", type=int32, default=10, metavar="SECONDS", help="Time to wait for a stop [10]."),
     cli.option(
         "--pull",
         type=cli.choice("always", "missing", "never"),
@@ -149,10 +149,10 @@ def create_container(client: Client, values: dict[str, Any], guard: Callable[[Ca
 
 
 def _pull(client: Client, values: dict[str, Any]) -> None:
-    from ctl.container.pulling import pull, tagged
+    from ctl.container.pulling import pull, with_default_tag
 
     if values["pull"] == "missing" and not values["quiet"]:
-        cli.echo(f"Unable to find image '{tagged(values['image'])}' locally", err=True)
+        cli.echo(f"Unable to find image '{with_default_tag(values['image'])}' locally", err=True)
     pull(client, values["image"], values["platform"], values["quiet"])
 
 

@@ -22,14 +22,14 @@ if TYPE_CHECKING:
 
 API_VERSION = "1.45"
 CHUNK_BYTES = 1 << 16
-PLAIN = frozenset(b"abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789-._~/:@")
+URL_SAFE = frozenset(b"abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789-._~/:@")
 """The bytes that need no percent-encoding in a URL."""
 
 
 def connect(context: Context, is_listing: bool = False) -> Client:
     """Return a client for the engine that the global flags select. Starts the runtime and the engine if they are not
     running, with the exceptions of ``Context.ensure_runtime``."""
-    if path := context.held_engine():
+    if path := context.listening_engine_socket():
         return Client(path)
     endpoint = context.ensure_runtime(is_listing)
     from ctl.local.running.engine import ensure_engine
@@ -238,4 +238,4 @@ def _query(query: Mapping[str, Any]) -> str:
 
 
 def _quote(text: str) -> str:
-    return "".join(chr(byte) if byte in PLAIN else f"%{byte:02X}" for byte in os.fsencode(text))
+    return "".join(chr(byte) if byte in URL_SAFE else f"%{byte:02X}" for byte in os.fsencode(text))

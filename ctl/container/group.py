@@ -9,7 +9,7 @@ from ctl.container.errors import DaemonError
 from ctl.errors import CtlError, Failure, explain
 from ctl.parsing import cli
 
-REFUSED = 125
+RUN_ERROR_EXIT_CODE = 125
 """The exit code of ``run`` when something other than the container's program failed."""
 
 container = cli.Group(

@@ -3,7 +3,7 @@
 from ctl.container.engine import Client, path_of
 from ctl.container.errors import DaemonError
 from ctl.container.group import engine_command, for_each, for_each_named, names_of
-from ctl.container.prompts import agreed, parse_filters, tell_removed
+from ctl.container.prompts import confirm, parse_filters, print_prune_summary
 from ctl.parsing import cli
 
 PRUNE_FILTERS = ("label", "label!", "until")
@@ -88,6 +88,6 @@ def rm(client: Client, names: tuple[str, ...], force: bool, volumes: bool) -> No
 def prune(client: Client, filters: tuple[str, ...], force: bool) -> None:
     """Remove all stopped containers."""
     parsed = parse_filters(filters, PRUNE_FILTERS)
-    if force or agreed("This will remove all stopped containers."):
+    if force or confirm("This will remove all stopped containers."):
         response = client.post("/containers/prune", filters=parsed)
-        tell_removed("Deleted Containers", response["ContainersDeleted"], response["SpaceReclaimed"])
+        print_prune_summary("Deleted Containers", response["ContainersDeleted"], response["SpaceReclaimed"])

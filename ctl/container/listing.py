@@ -53,7 +53,7 @@ def ps(client: Client, filters: tuple[str, ...], form: str, sizes: bool, **given
     containers = client.get("/containers/json", all=every, size=sizes or "Size" in form, filters=parsed)
     records = [row_of(container, given["no_trunc"]) for container in (containers[:last] if last >= 0 else containers)]
     columns = {**COLUMNS, "Size": "SIZE"} if sizes else COLUMNS
-    cli.echo(rows.shown(records, "{{.ID}}" if given["quiet"] else form, columns), nl=False)
+    cli.echo(rows.format_rows(records, "{{.ID}}" if given["quiet"] else form, columns), nl=False)
 
 
 def row_of(container: dict[str, Any], full: bool = False) -> dict[str, Any]:

@@ -7,7 +7,7 @@ from ctl.container.engine import Client
 from ctl.container.errors import DaemonError
 from ctl.container.flags import parse_pairs
 from ctl.container.group import engine_command, for_each, show_documents
-from ctl.container.prompts import agreed, parse_filters
+from ctl.container.prompts import confirm, parse_filters
 from ctl.errors import fail
 from ctl.parsing import cli
 from ctl.printing import rows
@@ -96,7 +96,7 @@ def ls(client: Client, quiet: bool, no_trunc: bool, filters: Texts, form: str) -
         for item in client.get("/networks", filters=parse_filters(filters, FILTERS))
     ]
     records.sort(key=lambda row: row["Name"])
-    cli.echo(rows.shown(records, form or ("{{.ID}}" if quiet else ""), COLUMNS), nl=False)
+    cli.echo(rows.format_rows(records, form or ("{{.ID}}" if quiet else ""), COLUMNS), nl=False)
 
 
 @engine_command("inspect")
@@ -154,7 +154,7 @@ def rm(client: Client, names: Texts, force: bool) -> None:
 def prune(client: Client, filters: Texts, force: bool) -> None:
     """Remove all networks that have no running container."""
     parsed = parse_filters(filters, PRUNE_FILTERS)
-    if not (force or agreed("This will remove all custom networks not used by at least one container.")):
+    if not (force or confirm("This will remove all custom networks not used by at least one container.")):
         return
     if removed := client.post("/networks/prune", filters=parsed)["NetworksDeleted"]:
         cli.echo("Deleted Networks:\n" + "\n".join(removed) + "\n")

@@ -28,7 +28,7 @@ def parse_time(text: str) -> str:
     return f"{parse_since(text):.9f}"
 
 
-def agreed(warning: str) -> bool:
+def confirm(warning: str) -> bool:
     """Ask the user to confirm a warning. The default is no."""
     cli.echo(f"WARNING! {warning}\nAre you sure you want to continue? [y/N] ", nl=False)
     try:
@@ -38,15 +38,15 @@ def agreed(warning: str) -> bool:
         return False
 
 
-def tell_deleted(heading: str, names: Collection[str] | None) -> None:
+def print_deleted(heading: str, names: Collection[str] | None) -> None:
     """Print what was removed, if anything."""
     if names:
         cli.echo(f"{heading}:\n" + "\n".join(names) + "\n")
 
 
-def tell_removed(heading: str, names: Collection[str] | None, size_bytes: int) -> None:
+def print_prune_summary(heading: str, names: Collection[str] | None, size_bytes: int) -> None:
     """Print what was removed, and how much space that freed."""
     from ctl.cri.show import human_size
 
-    tell_deleted(heading, names)
+    print_deleted(heading, names)
     cli.echo(f"Total reclaimed space: {human_size(size_bytes, 4)}")

@@ -14,11 +14,11 @@ STATES = {"Downloading": "downloading", "Extracting": "unpacking"}
 def pull(client: Client, image: str, platform: str = "", quiet: bool = False) -> None:
     """Pull an image with the runtime's credentials. Raises DaemonError."""
     display = Transfer(sys.stderr, quiet)
-    for message in client.open("POST", "/images/create", fromImage=tagged(image), platform=platform).lines():
+    for message in client.open("POST", "/images/create", fromImage=with_default_tag(image), platform=platform).lines():
         display.show(_progress(message))
 
 
-def tagged(image: str) -> str:
+def with_default_tag(image: str) -> str:
     """Pure: add ``:latest`` to a name without a tag or digest, for which the API would pull all tags."""
     return image if ":" in image.rpartition("/")[2] else f"{image}:latest"
 

@@ -7,7 +7,7 @@ from ctl.container import attached, flags
 from ctl.container.create import OPTIONS, create_container
 from ctl.container.engine import Client, path_of
 from ctl.container.errors import DaemonError
-from ctl.container.group import REFUSED, engine_command, for_each_named, names_of
+from ctl.container.group import RUN_ERROR_EXIT_CODE, engine_command, for_each_named, names_of
 from ctl.errors import Failure, fail
 from ctl.parsing import cli
 from ctl.parsing.flags import warn_ignored
@@ -23,7 +23,7 @@ detach_keys = cli.option(
 sig_proxy = cli.option("--sig-proxy/--no-sig-proxy", default=True, help="Forward signals to the process.")
 
 
-@engine_command("run", REFUSED, options_first=True)
+@engine_command("run", RUN_ERROR_EXIT_CODE, options_first=True)
 @cli.option("-d", "--detach", is_flag=True, help="Run in the background and print the container's id.")
 @cli.option(
     "-a",

@@ -8,7 +8,7 @@ from ctl.container.engine import Client
 from ctl.container.errors import DaemonError
 from ctl.container.group import engine_command
 from ctl.container.lifecycle import PRUNE_FILTERS
-from ctl.container.prompts import agreed, parse_filters, tell_deleted, tell_removed
+from ctl.container.prompts import confirm, parse_filters, print_deleted, print_prune_summary
 from ctl.cri.show import ago, human_size
 from ctl.parsing import cli
 from ctl.printing import rows
@@ -37,7 +37,7 @@ def df(client: Client, verbose: bool, form: str) -> None:
     """Show the disk usage of images, containers and volumes, and how much is reclaimable."""
     usage = client.get("/system/df")
     if not verbose:
-        cli.echo(rows.shown([_totals(kind, usage) for kind in KINDS], form, COLUMNS), nl=False)
+        cli.echo(rows.format_rows([_totals(kind, usage) for kind in KINDS], form, COLUMNS), nl=False)
     elif form:
         _show(usage, form)
     else:
@@ -100,12 +100,12 @@ def prune(client: Client, every: bool, with_volumes: bool, filters: tuple[str, .
     targets += ["all anonymous volumes not used by at least one container"] if with_volumes else []
     targets += ["all images without at least one container associated to them" if every else "all dangling images"]
     targets += [] if filters else ["unused build cache"]
-    if not force and not agreed("This will remove:" + "".join(f"\n  - {target}" for target in targets) + "\n"):
+    if not force and not confirm("This will remove:" + "".join(f"\n  - {target}" for target in targets) + "\n"):
         return
     freed = 0
     for kind in ("Containers", "Networks", "Volumes") if with_volumes else ("Containers", "Networks"):
         response = client.post(f"/{kind.lower()}/prune", filters=parsed)
-        tell_deleted(f"Deleted {kind}", response[f"{kind}Deleted"])
+        print_deleted(f"Deleted {kind}", response[f"{kind}Deleted"])
         freed += response.get("SpaceReclaimed", 0)
     if not filters:
         freed += client.post("/build/prune", all=True)["SpaceReclaimed"]
@@ -113,7 +113,7 @@ def prune(client: Client, every: bool, with_volumes: bool, filters: tuple[str, .
     deleted = [
         f"{action.lower()}: {name}" for item in response["ImagesDeleted"] or () for action, name in item.items() if name
     ]
-    tell_removed("Deleted Images", deleted, freed + response["SpaceReclaimed"])
+    print_prune_summary("Deleted Images", deleted, freed + response["SpaceReclaimed"])
 
 
 @engine_command("info")

@@ -10,7 +10,7 @@ from ctl.container.group import engine_command
 from ctl.container.listing import name_of
 from ctl.cri.show import human_size
 from ctl.parsing import cli
-from ctl.printing.rows import shown, table
+from ctl.printing.rows import format_rows, table
 
 CLEAR_SCREEN = "\033[2J\033[H"
 SAMPLE_S = 0.5
@@ -42,7 +42,7 @@ def stats(client: Client, names: tuple[str, ...], every: bool, no_stream: bool, 
         before, now = now, _samples(client, names, every)
         rows = [usage_row(before.get(name, sample), sample, no_trunc) for name, sample in now.items()]
         cli.echo("" if no_stream else CLEAR_SCREEN, nl=False, raw=True)
-        cli.echo(shown(rows, form, COLUMNS), nl=False)
+        cli.echo(format_rows(rows, form, COLUMNS), nl=False)
         if no_stream:
             return
 

@@ -5,7 +5,7 @@ from typing import Any
 from ctl.container.engine import Client
 from ctl.container.flags import parse_pairs
 from ctl.container.group import engine_command, for_each_named, show_documents
-from ctl.container.prompts import agreed, parse_filters, tell_removed
+from ctl.container.prompts import confirm, parse_filters, print_prune_summary
 from ctl.cri.show import human_size
 from ctl.parsing import cli
 from ctl.printing import rows
@@ -45,7 +45,7 @@ def ls(client: Client, quiet: bool, filters: tuple[str, ...], form: str) -> None
     """List volumes."""
     volumes = client.get("/volumes", filters=parse_filters(filters, FILTERS))["Volumes"] or []
     records = sorted(map(row_of, volumes), key=lambda row: row["Name"])
-    cli.echo(rows.shown(records, form or ("{{.Name}}" if quiet else ""), COLUMNS), nl=False)
+    cli.echo(rows.format_rows(records, form or ("{{.Name}}" if quiet else ""), COLUMNS), nl=False)
 
 
 def row_of(document: dict[str, Any]) -> dict[str, str]:
@@ -85,6 +85,6 @@ def prune(client: Client, every: bool, filters: tuple[str, ...], force: bool) ->
     parsed = parse_filters(filters, PRUNE_FILTERS)
     every = any(value.lower() in ("1", "true") for value in parsed.pop("all", ())) or every
     which = "all local volumes" if every else "anonymous local volumes"
-    if force or agreed(f"This will remove {which} not used by at least one container."):
+    if force or confirm(f"This will remove {which} not used by at least one container."):
         response = client.post("/volumes/prune", filters=parsed | ({"all": ["true"]} if every else {}))
-        tell_removed("Deleted Volumes", response["VolumesDeleted"], response["SpaceReclaimed"])
+        print_prune_summary("Deleted Volumes", response["VolumesDeleted"], response["SpaceReclaimed"])

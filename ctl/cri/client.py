@@ -72,11 +72,11 @@ async def _with_runtime(function: Callable[..., Awaitable[None]], settings: Sett
     endpoint = settings.runtime_endpoint
     async with open_channel(endpoint) as channel, open_channel(settings.image_endpoint or endpoint) as images:
         if settings.timeout > 0:
-            await _ready(channel, settings)
+            await _wait_until_ready(channel, settings)
         await function(Cri(settings, channel, images), **values)
 
 
-async def _ready(channel: Any, settings: Settings) -> None:
+async def _wait_until_ready(channel: Any, settings: Settings) -> None:
     """Wait for the runtime until the configured timeout. Raises CtlError."""
     timeout_s = settings.timeout * (1 + settings.max_retries) if settings.max_retries >= 0 else None
     try:

@@ -8,7 +8,7 @@ from ctl.cri.group import cri, file_of
 from ctl.cri.settings import KEYS, Settings, read, write
 from ctl.errors import CtlError
 from ctl.parsing import cli
-from ctl.parsing.words import HelpWanted
+from ctl.parsing.words import HelpRequested
 from ctl.verbs.completion import completion
 
 
@@ -25,13 +25,13 @@ def config(context: Context, key: str, value: str, wanted: str, pairs: tuple[str
     if wanted:
         cli.echo(_get(settings, wanted))
     elif pairs:
-        write(path, _with(settings, pairs))
+        write(path, _apply_pairs(settings, pairs))
     elif every:
         cli.echo(show.table([["KEY", "VALUE"], *map(list, settings.rows().items())]), nl=False)
     elif key:
         write(path, settings.set(key, value))
     else:
-        raise HelpWanted("cri", "config")
+        raise HelpRequested("cri", "config")
 
 
 def _read_or_create(path: Path) -> Settings:
@@ -48,7 +48,7 @@ def _get(settings: Settings, key: str) -> str:
     return settings.rows()[key]
 
 
-def _with(settings: Settings, pairs: tuple[str, ...]) -> Settings:
+def _apply_pairs(settings: Settings, pairs: tuple[str, ...]) -> Settings:
     for pair in (word for words in pairs for word in words.split(",")):
         key, equals, value = pair.partition("=")
         if not equals or "=" in value:

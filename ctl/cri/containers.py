@@ -40,7 +40,7 @@ filters = cli.options(
 @options.output()
 async def ps(cri: Cri, form: str, verbose: bool, quiet: bool, no_trunc: bool, resolve: bool, **filters: Any) -> None:
     """List containers."""
-    options.warn_of_listing(form, quiet, verbose)
+    options.warn_ignored_list_flags(form, quiet, verbose)
     containers = await find_containers(cri, **filters)
     if form != "table":
         show.print_data({"containers": [show.to_dict(container) for container in containers]}, form)
@@ -104,7 +104,7 @@ def _fields(container: Any) -> list[tuple[str, object]]:
 @options.document()
 async def inspect(cri: Cri, ids: tuple[str, ...], form: str, quiet: bool, **filters: Any) -> None:
     """Display the status of one or more containers."""
-    options.warn_of_filters(ids, filters)
+    options.warn_ignored_filters(ids, filters)
     selected = ids or [container.id for container in await find_containers(cri, **filters)]
     if not selected:
         raise CtlError("no container selected: specify one, or change the filters")

@@ -12,7 +12,7 @@ from typing import Any
 from ctl.errors import CtlError
 
 
-def matching(images: Sequence[Any], conditions: Sequence[str]) -> list[Any]:
+def filter_images(images: Sequence[Any], conditions: Sequence[str]) -> list[Any]:
     """The images that meet every condition. Raises CtlError."""
     matches = list(images)
     for condition in conditions:

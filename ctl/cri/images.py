@@ -7,7 +7,7 @@ from ctl.cri import options, show
 from ctl.cri.client import Cri, cri_command
 from ctl.cri.config import load_pod_config
 from ctl.cri.group import cri
-from ctl.cri.image_filter import matching
+from ctl.cri.image_filter import filter_images
 from ctl.cri.selection import find_containers
 from ctl.errors import CtlError
 from ctl.parsing import cli
@@ -41,8 +41,8 @@ async def images(
     conditions: tuple[str, ...],
 ) -> None:
     """List images."""
-    options.warn_of_listing(form, quiet, verbose)
-    matches = matching(await find_images(cri, repository), conditions)
+    options.warn_ignored_list_flags(form, quiet, verbose)
+    matches = filter_images(await find_images(cri, repository), conditions)
     if form != "table":
         show.print_data({"images": [show.to_dict(image) for image in matches]}, form)
     elif quiet:
@@ -97,8 +97,8 @@ async def inspecti(
     cri: Cri, ids: tuple[str, ...], name: str, conditions: tuple[str, ...], form: str, quiet: bool
 ) -> None:
     """Return the status of one or more images."""
-    options.warn_of_filters(ids, {"name": name, "conditions": conditions})
-    selected = ids or [image.id for image in matching(await find_images(cri, name), conditions)]
+    options.warn_ignored_filters(ids, {"name": name, "conditions": conditions})
+    selected = ids or [image.id for image in filter_images(await find_images(cri, name), conditions)]
     if not selected:
         raise CtlError("no image selected: specify one, or change the filter")
     statuses = []

@@ -65,7 +65,7 @@ async def top(cri: Cri, delay: float, once: bool, sort_by: str) -> None:
     while True:
         await asyncio.sleep(delay)
         now = await _sample(cri)
-        rows = [_use(before[name], stats) for name, stats in now.items() if name in before]
+        rows = [_usage_row(before[name], stats) for name, stats in now.items() if name in before]
         rows.sort(key=lambda row: -(row[0] if sort_by == "cpu" else row[1]))
         text = show.table([TOP_COLUMNS, *(row[2] for row in rows)])
         cli.echo(("" if once else CLEAR_SCREEN) + text, nl=False)
@@ -81,7 +81,7 @@ async def _sample(cri: Cri) -> dict[str, Any]:
     return {stats.attributes.id: stats for stats in (await cri.call(rpc, "listing container stats")).stats}
 
 
-def _use(old: Any, new: Any) -> tuple[float, int, tuple[str, ...]]:
+def _usage_row(old: Any, new: Any) -> tuple[float, int, tuple[str, ...]]:
     """(cpu percent, memory bytes, the row)."""
     try:
         percent = cpu_percent(old, new)
@@ -144,7 +144,7 @@ async def _pod(cri: Cri, pod_id: str) -> Branch:
     shared = machine.namespaces(pid) if pid else {}
     if pid:
         branch.below.append(Branch(f"process {pid}  {_command(pid)}"))
-        branch.below.append(Branch(f"namespaces  {_words(shared)}"))
+        branch.below.append(Branch(f"namespaces  {_format_namespaces(shared)}"))
     container_filter = pb.ContainerFilter(pod_sandbox_id=status.id)
     rpc = cri.runtime.ListContainers(pb.ListContainersRequest(filter=container_filter))
     for container in (await cri.call(rpc, "listing containers")).containers:
@@ -160,7 +160,7 @@ async def _container(cri: Cri, container_id: str, shared: dict[str, str]) -> Bra
     if pid:
         private = {kind: inode for kind, inode in machine.namespaces(pid).items() if shared.get(kind) != inode}
         cgroup = machine.cgroup_of(pid)
-        branch.below += [Branch(f"namespaces  {_words(private)}"), Branch(f"cgroup  {cgroup}")]
+        branch.below += [Branch(f"namespaces  {_format_namespaces(private)}"), Branch(f"cgroup  {cgroup}")]
     if status.mounts:
         branch.below.append(Branch("mounts", [Branch(_mount(mount)) for mount in status.mounts]))
     if pid:
@@ -189,5 +189,5 @@ def _command(pid: int) -> str:
         return ""
 
 
-def _words(names: dict[str, str]) -> str:
+def _format_namespaces(names: dict[str, str]) -> str:
     return " ".join(f"{kind}:{inode}" for kind, inode in names.items()) or "the node's"

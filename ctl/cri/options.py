@@ -41,13 +41,13 @@ def with_template(values: dict[str, Any]) -> dict[str, Any]:
     return {**values, "form": f"go-template={template}"} if values.get("form") == "go-template" else values
 
 
-def warn_of_filters(ids: Sequence[str], filters: Mapping[str, Any]) -> None:
+def warn_ignored_filters(ids: Sequence[str], filters: Mapping[str, Any]) -> None:
     """Warn about the filters of a command that uses them only if no IDs are given."""
     names = {"every": "--all", "labels": "--label", "conditions": "--filter"}
     warn_ignored("with IDs", {names.get(name, f"--{name}"): ids and value for name, value in filters.items()})
 
 
-def warn_of_listing(form: str, quiet: bool, verbose: bool) -> None:
+def warn_ignored_list_flags(form: str, quiet: bool, verbose: bool) -> None:
     """Warn about the flags of a listing that another flag overrides."""
     if form != "table":
         warn_ignored(f"with --output {form}", {"--quiet": quiet, "--verbose": verbose})

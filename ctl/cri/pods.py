@@ -34,7 +34,7 @@ filters = cli.options(
 @options.output()
 async def pods(cri: Cri, form: str, verbose: bool, quiet: bool, no_trunc: bool, **filters: Any) -> None:
     """List pods."""
-    options.warn_of_listing(form, quiet, verbose)
+    options.warn_ignored_list_flags(form, quiet, verbose)
     sandboxes = await find_pods(cri, **filters)
     if form != "table":
         show.print_data({"items": [show.to_dict(pod) for pod in sandboxes]}, form)
@@ -68,7 +68,7 @@ def _fields(pod: Any) -> list[tuple[str, object]]:
         ("Namespace", pod.metadata.namespace),
         ("Attempt", pod.metadata.attempt),
         ("Status", STATES[pod.state]),
-        ("Created", show.moment(pod.created_at)),
+        ("Created", show.go_time(pod.created_at)),
         ("Labels", pod.labels),
         ("Annotations", pod.annotations),
         ("Runtime", getattr(pod, "runtime_handler", "") or "(default)"),
@@ -84,7 +84,7 @@ async def inspectp(cri: Cri, ids: tuple[str, ...], form: str, quiet: bool, **fil
     """Display the status of one or more pods."""
     from protos.cri import runtime_pb2 as pb
 
-    options.warn_of_filters(ids, filters)
+    options.warn_ignored_filters(ids, filters)
     selected = ids or [pod.id for pod in await find_pods(cri, **filters)]
     if not selected:
         raise CtlError("no pod selected: specify one, or change the filters")

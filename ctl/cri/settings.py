@@ -76,12 +76,12 @@ def write(path: Path, settings: Settings) -> None:
         text = decode_text(path.read_bytes()) if path.exists() else ""
         make_directory(path.parent)
         mode = path.stat().st_mode & 0o777 if path.exists() else 0o600
-        replace_file(path.resolve(), changed(text, settings.rows()), mode, shared=True)
+        replace_file(path.resolve(), update_yaml(text, settings.rows()), mode, shared=True)
     except OSError as err:
         raise CtlError(f"cannot write {path}: {err.strerror}") from err
 
 
-def changed(text: str, rows: Mapping[str, str]) -> str:
+def update_yaml(text: str, rows: Mapping[str, str]) -> str:
     """The YAML text with these values. An existing key keeps its line, others are appended."""
     for key, value in rows.items():
         scalar = value if value and not value.startswith(tuple("'\"#&*!|>%@`{[")) else repr(value)

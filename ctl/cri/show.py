@@ -54,7 +54,7 @@ def timestamp(nanoseconds: int) -> str:
     return f"{local:%Y-%m-%dT%H:%M:%S}{digits}" + ("Z" if zone == "+0000" else f"{zone[:3]}:{zone[3:]}")
 
 
-def moment(nanoseconds: int) -> str:
+def go_time(nanoseconds: int) -> str:
     """A time as Go prints it: ``2026-11-24 21:54:11.961137976 +0000 UTC``."""
     seconds, fraction = divmod(nanoseconds, 1_000_000_000)
     when = datetime.fromtimestamp(seconds).astimezone()

@@ -12,8 +12,8 @@ from ctl.errors import CtlError
 from knarr.rpc.tls import default_context
 from knarr.streams import status as statuses
 from knarr.streams.channels import CLOSE, ERROR, RESIZE, STDERR, STDIN, STDOUT, V4, V5
-from knarr.streams.websocket.connection import Broken, WebSocket
-from knarr.streams.websocket.opening import Refused, connect
+from knarr.streams.websocket.connection import ConnectionBroken, WebSocket
+from knarr.streams.websocket.opening import UpgradeRefused, connect
 
 CLOSE_STDIN = bytes([CLOSE, STDIN])
 """This also closes the client's side of the first port's connection in a port-forward."""
@@ -36,23 +36,23 @@ class StreamTLS:
 
 
 @asynccontextmanager
-async def connected(url: str, protocols: tuple[str, ...], tls: StreamTLS) -> AsyncIterator[WebSocket]:
+async def open_stream(url: str, protocols: tuple[str, ...], tls: StreamTLS) -> AsyncIterator[WebSocket]:
     """Open a WebSocket to a streaming URL. Raises CtlError if it is refused."""
     try:
         async with connect(url, protocols, tls.context, tls.server_name) as ws:
             yield ws
-    except Refused as err:
+    except UpgradeRefused as err:
         raise CtlError(f"the runtime refused the stream {url}: {err}") from err
-    except Broken as err:
+    except ConnectionBroken as err:
         raise CtlError(f"the stream {url} broke: {err}") from err
 
 
-async def join_command(url: str, stdin: bool, tty: bool, tls: StreamTLS) -> int:
+async def run_stream(url: str, stdin: bool, tty: bool, tls: StreamTLS) -> int:
     """Connect ctl's standard streams to an exec or attach; returns the command's exit code.
 
     Raises CtlError if the stream breaks, or the runtime reports an error other than an exit code.
     """
-    async with connected(url, (V5, V4), tls) as ws:
+    async with open_stream(url, (V5, V4), tls) as ws:
         with raw_terminal(0 if tty and stdin else -1):
             return await _copy_streams(ws, stdin, tty)
 
@@ -107,7 +107,7 @@ async def forward_connection(
     url: str, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, tls: StreamTLS
 ) -> None:
     """Forward one local connection over a port-forward URL for one port. Raises CtlError with the pod's error."""
-    async with connected(url, (V5, V4), tls) as ws:
+    async with open_stream(url, (V5, V4), tls) as ws:
         sending = asyncio.create_task(_send_connection(ws, reader))
         try:
             error = await _receive_connection(ws, writer)

@@ -10,7 +10,7 @@ from ctl.cri import options
 from ctl.cri.client import Cri, cri_command
 from ctl.cri.group import cri
 from ctl.cri.selection import find_containers
-from ctl.cri.stream_client import StreamTLS, forward_connection, join_command
+from ctl.cri.stream_client import StreamTLS, forward_connection, run_stream
 from ctl.errors import CtlError, Failure
 from ctl.parsing import cli
 from ctl.parsing.flags import warn_ignored
@@ -121,7 +121,7 @@ async def _exec(cri: Cri, container_id: str, command: list[str], stdin: bool, tt
     _require_terminal(stdin, tty)
     request = pb.ExecRequest(container_id=container_id, cmd=command, tty=tty, stdin=stdin, stdout=True, stderr=not tty)
     response = await cri.call(cri.runtime.Exec(request), f"executing command in container {container_id}")
-    return await join_command(response.url, stdin, tty, tls)
+    return await run_stream(response.url, stdin, tty, tls)
 
 
 def _require_terminal(stdin: bool, tty: bool) -> None:
@@ -143,7 +143,7 @@ async def attach(cri: Cri, container_id: str, tty: bool, stdin: bool, transport:
     request = pb.AttachRequest(container_id=container_id, tty=tty, stdin=stdin, stdout=True, stderr=not tty)
     response = await cri.call(cri.runtime.Attach(request), f"attaching to container {container_id}")
     _warn_ignored_transport(transport)
-    if code := await join_command(response.url, stdin, tty, StreamTLS(**tls)):
+    if code := await run_stream(response.url, stdin, tty, StreamTLS(**tls)):
         raise Failure(code)
 
 

@@ -8,12 +8,12 @@ from pathlib import Path
 from ctl.connecting.context import Context
 from ctl.defaults import STATE_DIR
 from ctl.demo import traces
-from ctl.demo.stage import Stage, StepFailed
-from ctl.demo.steps import Step, story
+from ctl.demo.stage import DemoRun, StepFailed
+from ctl.demo.steps import Step, demo_steps
 from ctl.errors import CtlError, Failure
 from ctl.lab.offset import free_offset
 from ctl.local.rootless.entry import inside
-from ctl.local.running.ports import SHIFTS
+from ctl.local.running.ports import PORT_OFFSETS
 from ctl.local.state.layout import Layout
 from ctl.parsing import cli
 
@@ -32,7 +32,9 @@ def demo(context: Context, port_offset: int | None, strict: bool, keep: bool) ->
     exits with code 1.
     """
     state_dir = DEMO_STATE_DIR if context.layout.is_default else context.layout.state_dir.absolute()
-    stage = Stage(state_dir, free_offset(Layout(state_dir), SHIFTS) if port_offset is None else port_offset, strict)
+    stage = DemoRun(
+        state_dir, free_offset(Layout(state_dir), PORT_OFFSETS) if port_offset is None else port_offset, strict
+    )
     _prepare_state_dir(stage)
     cli.echo(f"# The demo's cluster is created in {state_dir} and is removed at the end.")
     if stage.port_offset:
@@ -45,7 +47,7 @@ def demo(context: Context, port_offset: int | None, strict: bool, keep: bool) ->
             _clean_up(stage, keep)
 
 
-def _prepare_state_dir(stage: Stage) -> None:
+def _prepare_state_dir(stage: DemoRun) -> None:
     """Remove the cluster and directory of a killed demo. Refuse a directory with any other content."""
     if not stage.state_dir.exists() or not any(stage.state_dir.iterdir()):
         return
@@ -57,18 +59,18 @@ def _prepare_state_dir(stage: Stage) -> None:
     _down(stage)
 
 
-def _run_steps(stage: Stage) -> None:
-    before = traces.take(stage.state_dir)
+def _run_steps(stage: DemoRun) -> None:
+    before = traces.take_snapshot(stage.state_dir)
     stage.state_dir.mkdir(mode=0o755, parents=True, exist_ok=True)
     (stage.state_dir / "demo").touch()
-    steps = story(before)
+    steps = demo_steps(before)
     started = time.monotonic()
     for number, step in enumerate(steps, 1):
         _run_step(stage, number, len(steps), step)
     cli.echo(f"\nAll {len(steps)} steps passed in {time.monotonic() - started:.0f} s.")
 
 
-def _run_step(stage: Stage, number: int, total: int, step: Step) -> None:
+def _run_step(stage: DemoRun, number: int, total: int, step: Step) -> None:
     cli.echo(f"\n=== Step {number} of {total}: {step.title} ===")
     started = time.monotonic()
     try:
@@ -81,7 +83,7 @@ def _run_step(stage: Stage, number: int, total: int, step: Step) -> None:
     cli.echo(f"# step {number} ok ({time.monotonic() - started:.1f} s)")
 
 
-def _print_diagnostics(stage: Stage) -> None:
+def _print_diagnostics(stage: DemoRun) -> None:
     """Print pods, events and the last lines of each log, because they are about to be removed."""
     for args in (("get", "pods", "-o", "wide"), ("events",)):
         result = subprocess.run(stage.argv(*args), env=stage.environment, capture_output=True, text=True, check=False)
@@ -93,7 +95,7 @@ def _print_diagnostics(stage: Stage) -> None:
             cli.echo(f"  {line[:300]}", err=True)
 
 
-def _clean_up(stage: Stage, keep: bool) -> None:
+def _clean_up(stage: DemoRun, keep: bool) -> None:
     if not keep:
         _down(stage)
     else:
@@ -101,7 +103,7 @@ def _clean_up(stage: Stage, keep: bool) -> None:
         cli.echo(f"# kept: {stage.state_dir}")
 
 
-def _down(stage: Stage) -> None:
+def _down(stage: DemoRun) -> None:
     """Stop the demo's cluster and remove its directory. Ctrl-C does not interrupt this."""
     if not stage.layout.settings.exists():  # the demo exited before it started a cluster
         (stage.state_dir / "demo").unlink(missing_ok=True)

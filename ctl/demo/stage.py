@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import TypeVar
 
 from ctl.connecting.context import environment_for
-from ctl.demo.traces import Marks
+from ctl.demo.traces import Markers
 from ctl.local.state.layout import Layout
 from ctl.local.state.settings import Settings, read_settings
 from ctl.parsing import cli
@@ -33,14 +33,14 @@ def expect(condition: object, message: str) -> None:
 
 
 @dataclass
-class Stage:
+class DemoRun:
     """A run of the demo: its directory, its ports, and the values that its steps share."""
 
     state_dir: Path
     port_offset: int
     strict: bool
     notes: dict[str, str] = field(default_factory=dict)
-    marks: Marks = field(default_factory=Marks)
+    marks: Markers = field(default_factory=Markers)
 
     @property
     def layout(self) -> Layout:
@@ -57,7 +57,7 @@ class Stage:
         """The environment of every command."""
         return {**environment_for(self.state_dir), "PYTHONUNBUFFERED": "1", "COLUMNS": "160"}
 
-    def learn_marks(self) -> None:
+    def record_markers(self) -> None:
         """Record names and ids of this cluster before they disappear."""
         self.marks.of(self.layout, self.settings)
         self.marks.learn(self.layout.runtime_endpoint)

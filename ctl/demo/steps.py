@@ -12,9 +12,9 @@ from pathlib import Path
 from typing import Any
 
 from ctl.demo import traces
-from ctl.demo.stage import Stage, StepFailed, expect
-from ctl.demo.terminal import Person
-from ctl.demo.traffic import Traffic, hit
+from ctl.demo.stage import DemoRun, StepFailed, expect
+from ctl.demo.terminal import TerminalSession
+from ctl.demo.traffic import Traffic, http_get
 from ctl.local.running import processes
 
 PORT = 8080
@@ -27,16 +27,16 @@ class Step:
     """A step: its title and its function."""
 
     title: str
-    act: Callable[[Stage], None]
+    act: Callable[[DemoRun], None]
 
 
-def base_image(stage: Stage) -> None:
+def base_image(stage: DemoRun) -> None:
     """1: build a base image from the host's own Python, without internet access."""
     stage.ctl("image", "from-host", "python3", "--tag", "python:host")
     expect("python" in stage.ctl("image", "ls"), "'ctl image ls' does not list python:host")
 
 
-def build(stage: Stage) -> None:
+def build(stage: DemoRun) -> None:
     """2: build an image from a Dockerfile."""
     here = EXAMPLE.relative_to(Path.cwd()) if EXAMPLE.is_relative_to(Path.cwd()) else EXAMPLE
     stage.prompt("cat", str(here / "Dockerfile"))
@@ -45,7 +45,7 @@ def build(stage: Stage) -> None:
     expect("kubia" in stage.ctl("image", "ls"), "'ctl image ls' does not list kubia")
 
 
-def up(stage: Stage) -> None:
+def up(stage: DemoRun) -> None:
     """3: start the cluster: eight processes that use mutual TLS."""
     stage.ctl("up", *([f"--port-offset={stage.port_offset}"] if stage.port_offset else []))
     stage.ctl("status")
@@ -54,7 +54,7 @@ def up(stage: Stage) -> None:
     expect(len(nodes) == 1 and _condition(nodes[0], "Ready"), "the node is not Ready")
 
 
-def push(stage: Stage) -> None:
+def push(stage: DemoRun) -> None:
     """4: push the image to the registry and remove it from the node, so that the kubelet has to pull it."""
     image = _image(stage)
     stage.ctl("image", "tag", "kubia", image)
@@ -63,7 +63,7 @@ def push(stage: Stage) -> None:
     expect(image.rpartition(":")[0] not in stage.ctl("image", "ls"), "the image is still on the node")
 
 
-def run(stage: Stage) -> None:
+def run(stage: DemoRun) -> None:
     """5: run three pods with a ReplicationController."""
     stage.ctl("run", "kubia", f"--image={_image(stage)}", f"--port={PORT}", "--replicas=3")
     stage.ctl("wait", "rc/kubia", "--for=jsonpath={.status.readyReplicas}=3", "--timeout=90s")
@@ -72,22 +72,22 @@ def run(stage: Stage) -> None:
     addresses = {pod["status"]["podIP"] for pod in pods}
     expect(len(addresses) == 3, f"three pods should have three addresses, they have {sorted(addresses)}")
     for pod in pods:
-        response = stage.until(f"{_name(pod)} responds", partial(_answer, pod), 20)
+        response = stage.until(f"{_name(pod)} responds", partial(_try_request, pod), 20)
         expect(response == f"You've hit {_name(pod)}", f"{_name(pod)} responded with {response!r}")
     events = stage.ctl("events", "--for", f"pod/{_name(pods[0])}")
     expect("Pulled" in events, "no event shows that the kubelet pulled the image")
-    stage.learn_marks()
+    stage.record_markers()
 
 
-def _answer(pod: dict[str, Any]) -> str | None:
+def _try_request(pod: dict[str, Any]) -> str | None:
     """A pod's response; None if its container is running but not listening yet."""
     try:
-        return hit(pod["status"]["podIP"], PORT)
+        return http_get(pod["status"]["podIP"], PORT)
     except ConnectionRefusedError:
         return None
 
 
-def expose(stage: Stage) -> None:
+def expose(stage: DemoRun) -> None:
     """6: expose the pods at one address, and check that different pods respond."""
     stage.ctl("expose", "rc", "kubia", "--type=LoadBalancer", "--name=kubia-http")
     stage.ctl("wait", "svc/kubia-http", "--for=jsonpath={.status.loadBalancer.ingress[0].ip}", "--timeout=30s")
@@ -99,21 +99,23 @@ def expose(stage: Stage) -> None:
         stage.prompt("curl", f"http://{host}:{PORT}")
         stage.show(body)
     cluster_ip = stage.ctl("get", "svc", "kubia-http", "-o", "jsonpath={.spec.clusterIP}", shown=False)
-    expect(hit(cluster_ip, PORT).startswith("You've hit"), f"the cluster IP {cluster_ip} does not respond")
+    expect(http_get(cluster_ip, PORT).startswith("You've hit"), f"the cluster IP {cluster_ip} does not respond")
     node_port = stage.ctl("get", "svc", "kubia-http", "-o", "jsonpath={.spec.ports[0].nodePort}", shown=False)
-    expect(hit("127.0.0.1", int(node_port)).startswith("You've hit"), f"the node port {node_port} does not respond")
+    expect(
+        http_get("127.0.0.1", int(node_port)).startswith("You've hit"), f"the node port {node_port} does not respond"
+    )
     stage.say(f"the cluster IP {cluster_ip}:{PORT} and the node port 127.0.0.1:{node_port} also respond")
 
 
 def _responses_from_two_pods(host: str) -> list[str] | None:
     try:
-        bodies = [hit(host, PORT) for _ in range(8)]
+        bodies = [http_get(host, PORT) for _ in range(8)]
     except OSError:
         return None
     return bodies if len(set(bodies)) >= 2 else None
 
 
-def heal(stage: Stage) -> None:
+def heal(stage: DemoRun) -> None:
     """7: kill a process and delete a pod; both are replaced."""
     first, second, _ = sorted(_objects(stage, "pods", "-l", "run=kubia"), key=_name)
     pid = _pid_of(stage, first)
@@ -122,22 +124,22 @@ def heal(stage: Stage) -> None:
     os.kill(pid, signal.SIGKILL)
     stage.ctl("delete", "pod", _name(second))
     stage.until("three pods run again", lambda: _is_healed(stage, _name(first), _name(second)), 90)
-    stage.learn_marks()
+    stage.record_markers()
     stage.ctl("get", "pods")
 
 
-def _is_healed(stage: Stage, killed: str, deleted: str) -> bool | None:
+def _is_healed(stage: DemoRun, killed: str, deleted: str) -> bool | None:
     pods = _objects(stage, "pods", "-l", "run=kubia")
     restarts = {_name(pod): _restarts(pod) for pod in pods if _condition(pod, "Ready")}
     return (len(restarts) == 3 and len(pods) == 3 and restarts.get(killed, 0) >= 1 and deleted not in restarts) or None
 
 
-def scale_and_look(stage: Stage) -> None:
+def scale_and_inspect(stage: DemoRun) -> None:
     """8: scale up and down, and use all commands that show objects."""
     stage.ctl("scale", "rc", "kubia", "--replicas=5")
     stage.ctl("wait", "rc/kubia", "--for=jsonpath={.status.readyReplicas}=5", "--timeout=90s")
     stage.ctl("get", "rc", "kubia")
-    stage.learn_marks()
+    stage.record_markers()
     stage.ctl("scale", "rc", "kubia", "--replicas=2")
     stage.until("two pods are left", lambda: len(_objects(stage, "pods", "-l", "run=kubia")) == 2 or None, 90)
     stage.ctl("get", "nodes,rc,services,pods")
@@ -148,17 +150,17 @@ def scale_and_look(stage: Stage) -> None:
     stage.ctl("describe", "pod", pod, lines=60)
     stage.ctl("cri", "pods")
     stage.ctl("cri", "ps")
-    hit(first_pod["status"]["podIP"], PORT)
+    http_get(first_pod["status"]["podIP"], PORT)
     expect("Received request" in stage.ctl("logs", pod, "--tail=3"), f"the log of {pod} has no request in it")
     _terminal(stage, pod)
 
 
-def _terminal(stage: Stage, pod: str) -> None:
+def _terminal(stage: DemoRun, pod: str) -> None:
     """Use a real terminal: the process sees the window's size and its changes."""
     # This prompt is the same in all versions of Python.
     words = ("exec", "-it", pod, "--", "python3", "-c", "import code; code.interact('')")
     stage.prompt("ctl", *words)
-    with Person(stage.argv(*words), stage.environment, width=90) as terminal:
+    with TerminalSession(stage.argv(*words), stage.environment, width=90) as terminal:
         terminal.read_until(">>> ")
         terminal.type("from os import *; uname().nodename, ttyname(0), get_terminal_size().columns\n")
         match = terminal.read_until(r"\('([^']+)', '([^']+)', (\d+)\)")
@@ -175,12 +177,12 @@ def _terminal(stage: Stage, pod: str) -> None:
     expect(code == 7, f"'ctl exec' should exit with the command's exit code 7, but exited with {code}")
 
 
-def survive(stage: Stage) -> None:
+def survive(stage: DemoRun) -> None:
     """9: kill -9 the runtime and the API server while a client uses the service without errors."""
     with Traffic(stage.notes["host"], PORT) as traffic:
         expect(traffic.settle(20), "the service did not serve 20 requests in 10 s")
         for name in ("cri_runtime", "apiserver"):
-            victim = processes.recorded(stage.layout.pid_file(name))
+            victim = processes.read_pid_file(stage.layout.pid_file(name))
             if victim is None:
                 raise StepFailed(f"{name} is not running")
             stage.say(f"{name} is process {victim.pid}")
@@ -199,20 +201,20 @@ def survive(stage: Stage) -> None:
     expect(not traffic.failures, f"requests failed: {'; '.join(traffic.failures[:3])}")
 
 
-def leave_no_trace(before: traces.Traces) -> Callable[[Stage], None]:
+def teardown_step(before: traces.HostSnapshot) -> Callable[[DemoRun], None]:
     """10: stop the cluster, and check that only the state directory remains."""
 
-    def act(stage: Stage) -> None:
-        stage.learn_marks()
-        during = traces.take(stage.state_dir).counts()
+    def act(stage: DemoRun) -> None:
+        stage.record_markers()
+        during = traces.take_snapshot(stage.state_dir).counts()
         stage.ctl("down")
         expect("nothing is running" in stage.ctl("down"), "a second 'ctl down' found something")
-        after = traces.take(stage.state_dir)
+        after = traces.take_snapshot(stage.state_dir)
         first, last = before.counts(), after.counts()
         stage.show(f"{'':20}{'before':>8}{'during':>8}{'after':>8}")
-        for kind in traces.SORTS:
+        for kind in traces.KINDS:
             stage.show(f"{kind:20}{first[kind]:8}{during[kind]:8}{last[kind]:8}")
-        leaked, others = traces.left_behind(before, after, stage.marks, stage.strict)
+        leaked, others = traces.find_leaks(before, after, stage.marks, stage.strict)
         for line in traces.summary(others, 3):
             stage.say(f"new, but not created by this cluster: {line}")
         expect(not leaked, "left behind: " + "; ".join(traces.summary(leaked, 20)))
@@ -221,7 +223,7 @@ def leave_no_trace(before: traces.Traces) -> Callable[[Stage], None]:
     return act
 
 
-def story(before: traces.Traces) -> Sequence[Step]:
+def demo_steps(before: traces.HostSnapshot) -> Sequence[Step]:
     """The ten steps. ``before``: the state of the host before the demo."""
     return (
         Step("create a base image from this host's Python", base_image),
@@ -231,13 +233,13 @@ def story(before: traces.Traces) -> Sequence[Step]:
         Step("run three replicas", run),
         Step("put a load balancer in front", expose),
         Step("kill a process, delete a pod: it heals", heal),
-        Step("scale up and down, and inspect the objects", scale_and_look),
+        Step("scale up and down, and inspect the objects", scale_and_inspect),
         Step("kill -9 the runtime and the apiserver: the service stays available", survive),
-        Step("take everything down: nothing is left", leave_no_trace(before)),
+        Step("take everything down: nothing is left", teardown_step(before)),
     )
 
 
-def _all_healthy(stage: Stage) -> bool:
+def _all_healthy(stage: DemoRun) -> bool:
     try:
         stage.ctl("status", shown=False)
     except StepFailed:
@@ -248,11 +250,11 @@ def _all_healthy(stage: Stage) -> bool:
 # --- queries -------------------------------------------------------------------------------------------------------
 
 
-def _image(stage: Stage) -> str:
+def _image(stage: DemoRun) -> str:
     return f"{stage.settings.address('registry')}/kubia:latest"
 
 
-def _objects(stage: Stage, *words: str) -> list[dict[str, Any]]:
+def _objects(stage: DemoRun, *words: str) -> list[dict[str, Any]]:
     return list(json.loads(stage.ctl("get", *words, "-o", "json", shown=False))["items"])
 
 
@@ -269,7 +271,7 @@ def _restarts(pod: dict[str, Any]) -> int:
     return sum(status["restartCount"] for status in pod["status"].get("containerStatuses", ()))
 
 
-def _pid_of(stage: Stage, pod: dict[str, Any]) -> int:
+def _pid_of(stage: DemoRun, pod: dict[str, Any]) -> int:
     """The host PID of a pod's process, as reported by the container runtime."""
     container = pod["status"]["containerStatuses"][0]["containerID"].rpartition("//")[2]
     match = re.search(r'"pid":\s*(\d+)', stage.ctl("cri", "inspect", container, shown=False))

@@ -16,10 +16,10 @@ from typing import Self
 
 from ctl.demo.stage import StepFailed
 
-PATIENCE_S = 20.0
+TIMEOUT_S = 20.0
 
 
-class Person:
+class TerminalSession:
     """A context manager that starts the program on entry, and kills it on exit if it is still running."""
 
     def __init__(self, argv: Sequence[str], env: Mapping[str, str], width: int = 80, height: int = 24) -> None:
@@ -60,7 +60,7 @@ class Person:
 
     def read_until(self, pattern: str) -> re.Match[str]:
         """Wait for ``pattern`` to appear in the unread output. Raises StepFailed on timeout."""
-        deadline = time.monotonic() + PATIENCE_S
+        deadline = time.monotonic() + TIMEOUT_S
         while (match := re.search(pattern, self.transcript[self._read :])) is None:
             ready, _, _ = select.select([self._screen], [], [], max(0.0, deadline - time.monotonic()))
             if not ready:
@@ -78,7 +78,7 @@ class Person:
     def exit_code(self) -> int:
         """Wait for the program to exit; the transcript is then complete."""
         try:
-            code = self._program.wait(PATIENCE_S)
+            code = self._program.wait(TIMEOUT_S)
         except subprocess.TimeoutExpired:
             raise StepFailed(f"the program did not exit; the terminal shows: {self.transcript[-500:]!r}") from None
         while select.select([self._screen], [], [], 0)[0]:

@@ -25,31 +25,31 @@ from ctl.local.state.settings import Settings
 from protos.cri import runtime_pb2 as cri
 from protos.cri import runtime_pb2_grpc
 
-Thing = tuple[str, str]
+Resource = tuple[str, str]
 """Kind and name."""
 
-SORTS = ("process", "mount", "network namespace", "link", "route", "nftables table", "cgroup", "file")
+KINDS = ("process", "mount", "network namespace", "link", "route", "nftables table", "cgroup", "file")
 FILE_ROOTS = ("/run", "/tmp", "/var/lib", "/var/run", "/var/log", "/var/tmp", "/var/cache", "/etc", "/dev", "/opt")
 PROGRAM = (Path(__file__).parents[2], Path(sys.prefix))
 """The directories of this program. Bytecode that Python writes there does not belong to the cluster."""
 
-ID_SHOWN = 11
+ID_PREFIX_LENGTH = 11
 """How many characters of a sandbox's id are in the names of its device and its supervisor."""
 
 
 @dataclass(frozen=True)
-class Traces:
+class HostSnapshot:
     """Everything that existed at one moment."""
 
-    things: frozenset[Thing]
+    things: frozenset[Resource]
 
     def counts(self) -> dict[str, int]:
         """The number of resources of each kind."""
-        return {kind: sum(resource[0] == kind for resource in self.things) for kind in SORTS}
+        return {kind: sum(resource[0] == kind for resource in self.things) for kind in KINDS}
 
 
 @dataclass
-class Marks:
+class Markers:
     """Strings that identify the cluster's resources. More are added as pods are created."""
 
     texts: set[str] = field(default_factory=set)
@@ -71,9 +71,9 @@ class Marks:
             stub = runtime_pb2_grpc.RuntimeServiceStub(channel)
             sandboxes = stub.ListPodSandbox(cri.ListPodSandboxRequest(), timeout=10).items
         for sandbox in sandboxes:
-            self.texts |= {sandbox.id[:ID_SHOWN], sandbox.metadata.uid}
+            self.texts |= {sandbox.id[:ID_PREFIX_LENGTH], sandbox.metadata.uid}
 
-    def are_on(self, resource: Thing) -> bool:
+    def matches(self, resource: Resource) -> bool:
         """Whether a resource belongs to the cluster."""
         kind, name = resource
         if kind in ("link", "route", "nftables table") and self.networks & {*name.split()}:
@@ -84,9 +84,9 @@ class Marks:
         return is_below or any(text in name for text in self.texts)
 
 
-def take(state_dir: Path) -> Traces:
+def take_snapshot(state_dir: Path) -> HostSnapshot:
     """List everything, except the content of ``state_dir``, which is meant to stay."""
-    resources: set[Thing] = set()
+    resources: set[Resource] = set()
     for kind, names in (
         ("process", _processes()),
         ("mount", _mounts()),
@@ -98,13 +98,15 @@ def take(state_dir: Path) -> Traces:
         ("file", _files(state_dir)),
     ):
         resources.update((kind, name) for name in names)
-    return Traces(frozenset(resources))
+    return HostSnapshot(frozenset(resources))
 
 
-def left_behind(before: Traces, after: Traces, marks: Marks, strict: bool) -> tuple[list[Thing], list[Thing]]:
+def find_leaks(
+    before: HostSnapshot, after: HostSnapshot, marks: Markers, strict: bool
+) -> tuple[list[Resource], list[Resource]]:
     """The new resources in two lists: those leaked by the cluster, and those of other programs."""
     new = sorted(after.things - before.things)
-    leaked = [resource for resource in new if strict or marks.are_on(resource)]
+    leaked = [resource for resource in new if strict or marks.matches(resource)]
     return leaked, [resource for resource in new if resource not in leaked]
 
 
@@ -189,7 +191,7 @@ def _files(state_dir: Path) -> Iterator[str]:
                             pending.append(entry.path)
 
 
-def summary(resources: Iterable[Thing], limit: int) -> list[str]:
+def summary(resources: Iterable[Resource], limit: int) -> list[str]:
     """A line for each of the first ``limit`` resources, and the number of the others."""
     items = list(resources)
     lines = [f"{kind} {name[:120]}" for kind, name in items[:limit]]

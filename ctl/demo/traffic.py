@@ -11,7 +11,7 @@ TIMEOUT_S = 5.0
 PAUSE_S = 0.02
 
 
-def hit(host: str, port: int) -> str:
+def http_get(host: str, port: int) -> str:
     """Send one request on a new connection; returns the body. Raises OSError, HTTPException."""
     connection = http.client.HTTPConnection(host, port, timeout=TIMEOUT_S)
     try:
@@ -49,7 +49,7 @@ class Traffic:
         while not self._stopped.is_set():
             started = time.strftime("%H:%M:%S")
             try:
-                self.answers[hit(self._host, self._port)] += 1
+                self.answers[http_get(self._host, self._port)] += 1
             except (OSError, http.client.HTTPException) as err:
                 self.failures.append(f"{started} {type(err).__name__}: {err}")
             self._stopped.wait(PAUSE_S)

@@ -8,11 +8,11 @@ from ctl.doctor.finding import Finding, error, note, ok, warning
 from ctl.local.rootless.limits import REMEDY
 
 NEEDED = {"memory": "memory limits", "cpu": "CPU limits", "pids": "PID limits"}
-FOR_USERS = (
+USER_REMEDY = (
     "ask an administrator to run 'systemctl edit user@.service' and add the lines [Service] and "
     "Delegate=cpu memory pids; then log in again"
 )
-FOR_WSL = (
+WSL_REMEDY = (
     "set systemd=true under [boot] in /etc/wsl.conf, and kernelCommandLine=cgroup_no_v1=all under [wsl2] in Windows' "
     ".wslconfig; then run in Windows: wsl --shutdown"
 )
@@ -44,7 +44,7 @@ def _delegation_remedy(facts: Facts) -> str:
     if CONTAINER in facts.places:
         return "for limits, start the container as root with --privileged"
     if WSL in facts.places:
-        return FOR_WSL
+        return WSL_REMEDY
     return (
         _enable_remedy("memory", facts)
         if facts.cgroups.kind == "v2" and "memory" not in facts.cgroups.controllers
@@ -63,7 +63,7 @@ def controllers(facts: Facts) -> Iterator[Finding]:
     for name in missing:
         message = f"there is no {name} controller: containers with {NEEDED[name]} do not start"
         if facts.user:
-            yield warning(message, FOR_USERS)
+            yield warning(message, USER_REMEDY)
         elif not groups.is_root and CONTAINER not in facts.places:
             yield warning(
                 message, "delegate it to the systemd unit that runs ctl: systemctl set-property UNIT Delegate=yes"

@@ -5,7 +5,7 @@ from ctl.doctor.finding import Check
 
 CHECKS = (
     Check("place-kind", place.kind, is_quick=True),
-    Check("place-rights", place.rights),
+    Check("place-rights", place.privileges),
     Check("place-ids", place.ids),
     Check("kernel-version", kernel.version, is_quick=True),
     Check("kernel-overlay", kernel.overlay, is_quick=True),
@@ -29,7 +29,7 @@ CHECKS = (
     Check("network-ports", network.ports),
     Check("network-ranges", network.ranges, is_quick=True),
     Check("network-firewall", network.firewall),
-    Check("network-outside", network.outside),
+    Check("network-outside", network.port_forwarding),
     Check("network-resolver", network.name_servers, is_quick=True),
     Check("network-proxy", network.proxies, is_quick=True),
     Check("other-engines", neighbours.engines),

@@ -6,7 +6,7 @@ from ctl.doctor.facts import Facts
 from ctl.doctor.finding import Finding, error, note, ok, warning
 
 TOLERANCE_S = 300
-SET_IT = "timedatectl set-ntp true"
+ENABLE_NTP = "timedatectl set-ntp true"
 
 
 def time(facts: Facts) -> Iterator[Finding]:
@@ -15,11 +15,11 @@ def time(facts: Facts) -> Iterator[Finding]:
     if facts.now_s < issued_s:
         lag = _format_duration(issued_s - facts.now_s)
         message = f"the clock is {lag} behind the cluster's certificates, which are not valid yet"
-        yield error(message, f"if the clock is correct, '{facts.ctl} up' reissues them; otherwise set it: {SET_IT}")
+        yield error(message, f"if the clock is correct, '{facts.ctl} up' reissues them; otherwise set it: {ENABLE_NTP}")
     elif facts.now_s < facts.store_written_s - TOLERANCE_S:
         lag = _format_duration(facts.store_written_s - facts.now_s)
         message = f"the clock is {lag} behind the last write of the cluster's store"
-        yield warning(message, f"if the clock is wrong, set it: {SET_IT}")
+        yield warning(message, f"if the clock is wrong, set it: {ENABLE_NTP}")
     else:
         yield ok("the clock is not behind the cluster's files")
 
@@ -29,7 +29,7 @@ def synchronised(facts: Facts) -> Iterator[Finding]:
     if facts.is_clock_synchronised:
         yield ok("the clock is synchronized")
     else:
-        yield note("the clock is not synchronized: registry certificates and logins fail once it drifts", SET_IT)
+        yield note("the clock is not synchronized: registry certificates and logins fail once it drifts", ENABLE_NTP)
 
 
 def _format_duration(seconds: float) -> str:

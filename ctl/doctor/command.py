@@ -22,9 +22,9 @@ def doctor(context: Context, output_format: str) -> None:
     from ctl.doctor import report
     from ctl.doctor.checks import CHECKS
     from ctl.doctor.facts import Facts
-    from ctl.doctor.finding import examine
+    from ctl.doctor.finding import run_checks
 
-    results = examine(CHECKS, Facts(context.layout))
+    results = run_checks(CHECKS, Facts(context.layout))
     cli.echo(report.as_json(results) if output_format == "json" else report.as_text(results))
     if not report.is_ready(results):
         raise Failure(1)
@@ -35,6 +35,6 @@ def warn(layout: "Layout", settings: "Settings") -> None:
     from ctl.doctor import report
     from ctl.doctor.checks import QUICK
     from ctl.doctor.facts import Facts
-    from ctl.doctor.finding import examine
+    from ctl.doctor.finding import run_checks
 
-    cli.echo(report.warnings(examine(QUICK, Facts(layout, settings))), nl=False, err=True)
+    cli.echo(report.warnings(run_checks(QUICK, Facts(layout, settings))), nl=False, err=True)

@@ -16,7 +16,7 @@ documentation of overlayfs."""
 EVICTION_BYTES, EVICTION_SHARE = 1 << 30, 0.10
 INODES_SHARE = 0.05
 """The kubelet evicts pods when less than this is free. Free bytes must be below both thresholds."""
-LITTLE_BYTES = 5 << 30
+LOW_SPACE_BYTES = 5 << 30
 
 
 def space(facts: Facts) -> Iterator[Finding]:
@@ -25,7 +25,7 @@ def space(facts: Facts) -> Iterator[Finding]:
     free = f"{disk.free_bytes / (1 << 30):.1f} GiB are free in {disk.path}"
     if disk.free_bytes < min(EVICTION_BYTES, disk.total_bytes * EVICTION_SHARE):
         yield error(f"{free}: pods are evicted", _other_disk_remedy("free up space"))
-    elif disk.free_bytes < LITTLE_BYTES:
+    elif disk.free_bytes < LOW_SPACE_BYTES:
         yield note(f"{free}, enough for only a few images", f"{facts.ctl} image prune -a")
     else:
         yield ok(free)

@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterable, Sequence
 from enum import IntEnum
 from typing import NamedTuple
 
-from ctl.doctor.facts import Facts, Unseen
+from ctl.doctor.facts import Facts, FactUnavailable
 from ctl.local.state.errors import LabError
 
 
@@ -69,7 +69,7 @@ def error(text: str, remedy: str) -> Finding:
     return Finding(Level.ERROR, text, remedy)
 
 
-def examine(checks: Iterable[Check], facts: Facts) -> list[Result]:
+def run_checks(checks: Iterable[Check], facts: Facts) -> list[Result]:
     """Run ``checks`` in order. If the facts for a check are unavailable, report that and continue."""
     return [Result(check.name, finding) for check in checks for finding in _run_check(check, facts)]
 
@@ -79,7 +79,7 @@ def _run_check(check: Check, facts: Facts) -> Sequence[Finding]:
         return list(check.look(facts))
     except LabError as err:  # the cluster's settings are unknown; the message has the remedy
         return [error(str(err), "")]
-    except (Unseen, OSError, ValueError) as err:  # ValueError: a file on this host has unexpected content
+    except (FactUnavailable, OSError, ValueError) as err:  # ValueError: a file on this host has unexpected content
         if isinstance(err, OSError) and err.errno in (errno.EPERM, errno.EACCES):
             message = f"not checked: requires root ({err.filename or err.strerror})"
             return [Finding(Level.NOTE, message, facts.as_root, is_unseen=True)]

@@ -8,7 +8,7 @@ from ctl.doctor.facts.place import CONTAINER, WSL
 from ctl.doctor.finding import Finding, error, ok, warning
 
 OLDEST = (5, 10)
-MACHINES = ("x86_64", "aarch64")
+ARCHITECTURES = ("x86_64", "aarch64")
 NAMESPACES = ("mnt", "uts", "ipc", "net", "pid", "cgroup")
 FEATURES = {
     "VETH": ("veth", "pods' network devices"),
@@ -21,7 +21,7 @@ FEATURES = {
     "NF_CONNTRACK": ("nf_conntrack", "published ports, and outbound traffic of pods"),
 }
 """Options of the kernel's configuration: the module of each, and what a cluster needs it for."""
-WITHOUT_ROOT = {"INET_DIAG": ("inet_diag", "the ports of a rootless cluster")}
+ROOTLESS_FEATURES = {"INET_DIAG": ("inet_diag", "the ports of a rootless cluster")}
 
 
 def version(facts: Facts) -> Iterator[Finding]:
@@ -30,9 +30,9 @@ def version(facts: Facts) -> Iterator[Finding]:
     if facts.release.endswith("-Microsoft"):
         yield error("WSL 1 has no Linux kernel", "in Windows, run: wsl --set-version DISTRIBUTION 2")
     elif number < OLDEST:
-        yield error(f"Linux {facts.release} is older than {'.'.join(map(str, OLDEST))}", _upgrade(facts))
-    elif facts.machine not in MACHINES:
-        yield error(f"this host is {facts.machine}", f"use a 64-bit system on {' or '.join(MACHINES)}")
+        yield error(f"Linux {facts.release} is older than {'.'.join(map(str, OLDEST))}", _upgrade_remedy(facts))
+    elif facts.machine not in ARCHITECTURES:
+        yield error(f"this host is {facts.machine}", f"use a 64-bit system on {' or '.join(ARCHITECTURES)}")
     else:
         yield ok(f"Linux {facts.release} on {facts.machine}")
 
@@ -49,11 +49,11 @@ def namespaces(facts: Facts) -> Iterator[Finding]:
     """Whether all namespaces exist. Only some pods need user namespaces."""
     missing = [name for name in NAMESPACES if name not in facts.namespaces]
     if missing:
-        yield error(f"the kernel does not support these namespaces: {', '.join(missing)}", _upgrade(facts))
+        yield error(f"the kernel does not support these namespaces: {', '.join(missing)}", _upgrade_remedy(facts))
     elif facts.user:
         yield ok("all container namespaces are available")  # place-rights tests the user namespace
     elif "user" not in facts.namespaces:
-        yield warning("there are no user namespaces: pods with hostUsers: false do not start", _upgrade(facts))
+        yield warning("there are no user namespaces: pods with hostUsers: false do not start", _upgrade_remedy(facts))
     elif facts.user_namespaces_max == 0:
         message = "user namespaces are disabled: pods with hostUsers: false do not start"
         yield warning(message, "sysctl -w user.max_user_namespaces=15000")
@@ -66,12 +66,12 @@ def seccomp(facts: Facts) -> Iterator[Finding]:
     if facts.has_seccomp:
         yield ok("system calls can be filtered")
     else:
-        yield error("the kernel cannot filter system calls (CONFIG_SECCOMP_FILTER)", _upgrade(facts))
+        yield error("the kernel cannot filter system calls (CONFIG_SECCOMP_FILTER)", _upgrade_remedy(facts))
 
 
 def features(facts: Facts) -> Iterator[Finding]:
     """Whether the network features exist. Distributions for small devices leave some out."""
-    needed = FEATURES | (WITHOUT_ROOT if facts.user else {})
+    needed = FEATURES | (ROOTLESS_FEATURES if facts.user else {})
     state = {option: facts.kernel_config.get(option, "n") for option in needed}
     absent = {
         module: purpose
@@ -100,7 +100,7 @@ def _can_load(module: str, facts: Facts) -> bool:
     return module in facts.modules_loaded or module in facts.modules_on_disk or CONTAINER in facts.places
 
 
-def _upgrade(facts: Facts) -> str:
+def _upgrade_remedy(facts: Facts) -> str:
     if WSL in facts.places:
         return "in Windows, run: wsl --update, and then: wsl --shutdown"
     return f"upgrade the {'host' if CONTAINER in facts.places else 'distribution'}'s kernel, then run: reboot"
@@ -109,4 +109,4 @@ def _upgrade(facts: Facts) -> str:
 def _load_remedy(module: str, facts: Facts) -> str:
     if facts.has_modules and not facts.modules_on_disk and not {CONTAINER, WSL} & {*facts.places}:
         return "the running kernel's modules are not on the disk, as after an upgrade. Run: reboot"
-    return f"modprobe {module}" if module in facts.modules_on_disk else _upgrade(facts)
+    return f"modprobe {module}" if module in facts.modules_on_disk else _upgrade_remedy(facts)

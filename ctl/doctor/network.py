@@ -64,7 +64,7 @@ def firewall(facts: Facts) -> Iterator[Finding]:
         yield ok("no packet filter blocks the cluster")
 
 
-def outside(facts: Facts) -> Iterator[Finding]:
+def port_forwarding(facts: Facts) -> Iterator[Finding]:
     """Whether the ports of a rootless cluster are published on the host."""
     if not facts.user or not facts.is_held:
         yield ok("no ports need to be forwarded")

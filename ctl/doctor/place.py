@@ -7,11 +7,11 @@ from ctl.doctor.facts.place import CHROOT, CONTAINER, USER_NAMESPACE
 from ctl.doctor.finding import Finding, error, note, ok
 from ctl.local.rootless.ids import REMEDY
 
-IN_CONTAINER = (
+CONTAINER_REMEDY = (
     "start the container with --privileged, or as a user other than root with --security-opt seccomp=unconfined "
     "--security-opt apparmor=unconfined --security-opt systempaths=unconfined (docs/ci.md)"
 )
-FOR_SWITCH = {
+SYSCTL_REMEDIES = {
     "kernel.apparmor_restrict_unprivileged_userns": ("AppArmor restricts them", 0),
     "kernel.unprivileged_userns_clone": ("only root may create them", 1),
     "user.max_user_namespaces": ("they are disabled", 15000),
@@ -30,24 +30,26 @@ def kind(facts: Facts) -> Iterator[Finding]:
         yield ok(f"the cluster runs {'without root' if facts.user else 'as root'}{where}")
 
 
-def rights(facts: Facts) -> Iterator[Finding]:
+def privileges(facts: Facts) -> Iterator[Finding]:
     """Whether the kernel allows what the start of a container needs."""
     if facts.refusal is None:
         yield ok("namespaces, mounts and networks can be created")
         return
     step, reason = facts.refusal
     message = f"containers cannot start because knarr is not permitted to {step} ({reason})"
-    if facts.user and facts.closed_switches and step in (trial.USER, trial.NAMESPACES, trial.MOUNT):
-        sysctl = facts.closed_switches[0]
-        meaning, value = FOR_SWITCH[sysctl]
+    if facts.user and facts.blocking_sysctls and step in (trial.USER, trial.NAMESPACES, trial.MOUNT):
+        sysctl = facts.blocking_sysctls[0]
+        meaning, value = SYSCTL_REMEDIES[sysctl]
         remedy = f"ask an administrator to run: sysctl -w {sysctl}={value} (add it to /etc/sysctl.d to persist it)"
-        yield error(f"{message}: {meaning}", f"{remedy}, and {IN_CONTAINER}" if CONTAINER in facts.places else remedy)
+        yield error(
+            f"{message}: {meaning}", f"{remedy}, and {CONTAINER_REMEDY}" if CONTAINER in facts.places else remedy
+        )
     elif CHROOT in facts.places:
         yield error(message, _chroot_remedy(facts))
     elif step == trial.OVERLAY and (facts.user or USER_NAMESPACE in facts.places):
         yield error(message, "without root this needs Linux 5.11; an administrator may have to run: modprobe overlay")
     elif CONTAINER in facts.places:
-        yield error(message, IN_CONTAINER)
+        yield error(message, CONTAINER_REMEDY)
     elif USER_NAMESPACE in facts.places:
         yield error(
             message, "run ctl as yourself, outside of this user namespace: it creates the namespaces that it needs"
@@ -64,7 +66,7 @@ def _chroot_remedy(facts: Facts) -> str:
 
 def ids(facts: Facts) -> Iterator[Finding]:
     """Whether containers can run as users other than root."""
-    if facts.user and not facts.has_further_ids:
+    if facts.user and not facts.has_subordinate_ids:
         yield note("you have no subordinate user IDs: programs that switch to another user fail in containers", REMEDY)
     else:
         yield ok("containers can run as any user")

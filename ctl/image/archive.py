@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from cri_runtime.build.context.ignore import Ignore
-from cri_runtime.build.context.packing import CHUNK_BYTES, joined, tar_directory
+from cri_runtime.build.context.packing import CHUNK_BYTES, coalesce, tar_directory
 from ctl.errors import CtlError
 from ctl.image.contract import pb
 from ctl.image.group import familiar, image_command
@@ -53,7 +53,7 @@ async def load(images: "ImagesStub", source: str | None, quiet: bool) -> list[st
         else:
             file = stack.enter_context(Path(source).open("rb")) if source else sys.stdin.buffer  # noqa: ASYNC230
             pieces = iter(lambda: file.read(CHUNK_BYTES), b"")
-        response = await images.Load(pb.Chunk(data=data) for data in joined(pieces))
+        response = await images.Load(pb.Chunk(data=data) for data in coalesce(pieces))
     for name in response.images if not quiet else ():
         kind = "image ID" if name.startswith("sha256:") else "image"
         cli.echo(f"Loaded {kind}: {familiar(name)}")

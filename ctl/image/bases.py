@@ -22,7 +22,7 @@ from knarr.spread import CHUNK_BYTES
 from protos.knarr.node_pb2 import ImageRequest
 from protos.knarr.node_pb2_grpc import NodeStub
 
-ANSWER_S = 5.0
+RESPONSE_TIMEOUT_S = 5.0
 """The timeout for listing the nodes, and for a node's response to whether it has an image."""
 
 
@@ -52,7 +52,7 @@ def _bases(start: Any) -> list[str]:
 async def _download(layout: Layout, name: str, archive: IO[bytes]) -> str:
     """Write the image to ``archive``, from the first node that has it. Returns that node; empty if none has."""
     try:
-        nodes = await other_nodes(layout, read_settings(layout), timeout_s=ANSWER_S)
+        nodes = await other_nodes(layout, read_settings(layout), timeout_s=RESPONSE_TIMEOUT_S)
     except (errors.ApiError, OSError):  # the cluster is down, or this user has no access to it
         return ""
     for node in (node for node in nodes if condition_is(node.status.conditions, "Ready")):
@@ -61,7 +61,7 @@ async def _download(layout: Layout, name: str, archive: IO[bytes]) -> str:
         async with open_channel(kubelet_of(node), layout.admin_tls()) as channel:
             call = NodeStub(channel).Image(ImageRequest(reference=name))
             try:
-                chunk = await asyncio.wait_for(call.read(), ANSWER_S)
+                chunk = await asyncio.wait_for(call.read(), RESPONSE_TIMEOUT_S)
                 while chunk is not grpc.aio.EOF:
                     archive.write(chunk.data)
                     chunk = await call.read()

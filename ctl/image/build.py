@@ -10,7 +10,7 @@ from typing import IO, TYPE_CHECKING, Any
 
 from cri_runtime.build.context import remote
 from cri_runtime.build.context.ignore import Ignore
-from cri_runtime.build.context.packing import CHUNK_BYTES, HEAD_BYTES, is_archive, joined, tar_directory
+from cri_runtime.build.context.packing import CHUNK_BYTES, HEAD_BYTES, coalesce, is_archive, tar_directory
 from ctl.connecting.access import has_more_servers
 from ctl.errors import CtlError
 from ctl.image.context import DOCKERFILE, read_dockerfile, read_ignore
@@ -19,7 +19,7 @@ from ctl.image.contract import pb
 from ctl.image.credentials import all_logins, find_login
 from ctl.image.group import familiar, image_command
 from ctl.image.output import parse_output, write_output
-from ctl.image.progress import Steps, Transfer, steps_on
+from ctl.image.progress import Steps, Transfer, build_display
 from ctl.parsing import cli
 from ctl.parsing.flags import warn_ignored
 from knarr.rpc.calls import CallFailed
@@ -163,7 +163,7 @@ async def build(
     )
     to_stdout = any(output.path == "-" for output in parsed_outputs)
     warn_ignored("in ctl: builds use only the cache of this node", {"--cache-from": cache_from, "--cache-to": cache_to})
-    steps = steps_on(sys.stderr if to_stdout else sys.stdout, style, quiet, explain)
+    steps = build_display(sys.stderr if to_stdout else sys.stdout, style, quiet, explain)
     with ExitStack() as opened:
         files = _open_context(context, dockerfile, start, opened)
         async with named_contexts(images, contexts) as named:
@@ -248,10 +248,10 @@ def _attach_shell(url: str) -> None:
     """Connect the terminal to the shell of a failed step until the shell exits."""
     import asyncio
 
-    from ctl.cri.stream_client import StreamTLS, join_command
+    from ctl.cri.stream_client import StreamTLS, run_stream
 
     cli.echo("You are in a shell in the failed step; changes are discarded. 'exit' ends the build.", err=True)
-    asyncio.run(join_command(url, True, True, StreamTLS()))
+    asyncio.run(run_stream(url, True, True, StreamTLS()))
 
 
 def _print_result(image_id: str, tags: tuple[str, ...], quiet: bool) -> None:
@@ -372,7 +372,7 @@ def _rest(head: bytes, file: IO[bytes]) -> Iterator[bytes]:
 
 def _requests(start: "BuildStart", chunks: Iterator[bytes]) -> "Iterator[BuildRequest]":
     yield pb.BuildRequest(start=start)
-    for data in joined(chunks):
+    for data in coalesce(chunks):
         yield pb.BuildRequest(context=data)
 
 

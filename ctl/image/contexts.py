@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from cri_runtime.build.context import remote
 from cri_runtime.build.context.ignore import Ignore
-from cri_runtime.build.context.packing import CHUNK_BYTES, joined, tar_directory
+from cri_runtime.build.context.packing import CHUNK_BYTES, coalesce, tar_directory
 from ctl.errors import CtlError
 from ctl.image.context import read_ignore
 from ctl.image.contract import pb
@@ -78,7 +78,7 @@ async def _image_of(images: "ImagesStub", chunks: Iterator[bytes], tag: str) -> 
 
     def requests() -> Iterator[pb.BuildRequest]:
         yield pb.BuildRequest(start=start)
-        for data in joined(chunks):
+        for data in coalesce(chunks):
             yield pb.BuildRequest(context=data)
 
     result = ""

@@ -7,10 +7,10 @@ have the same interface.
 from __future__ import annotations
 
 from knarr.rpc.calls import Service
-from knarr.rpc.plain import contract
+from knarr.rpc.plain import load_protos
 from protos.knarr import images_plain_pb2
 
-_CONTRACT = contract(images_plain_pb2)
+_CONTRACT = load_protos(images_plain_pb2)
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

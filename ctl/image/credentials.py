@@ -61,7 +61,7 @@ def all_logins() -> dict[str, Login]:
     for path in login_files():
         config = read_config(path)
         for key in {*_table(config, "auths"), *_table(config, "credHelpers")}:
-            scope = place_of(key)
+            scope = registry_scope(key)
             try:
                 login = None if scope in logins else _find(path, config, scope)
             except CtlError:  # if the login is needed, the registry will ask for it
@@ -132,7 +132,7 @@ def _repository(name: str) -> str:
     return f"{_HUB if host in _HUB_HOSTS else host}/{head}{slash}{last.partition(':')[0]}".rstrip("/")
 
 
-def place_of(key: str) -> str:
+def registry_scope(key: str) -> str:
     """The registry, or the part of one, that an entry is for. Old entries are URLs and are for the whole host."""
     rest = key.strip().removeprefix("https://").removeprefix("http://")
     host, _, path = rest.partition("/")
@@ -145,7 +145,7 @@ def _entries(table: dict[str, Any], repository: str) -> Iterator[str]:
     """The keys that match a repository, the most specific first. Then the keys for other parts of its host, which
     docker uses, too."""
     host = repository.partition("/")[0]
-    scopes = {key: place_of(key) for key in table if key not in _HUB_SESSION_KEYS}
+    scopes = {key: registry_scope(key) for key in table if key not in _HUB_SESSION_KEYS}
     for key in sorted(scopes, key=lambda key: -len(scopes[key])):
         if f"{repository}/".startswith(f"{scopes[key]}/"):
             yield key
@@ -176,8 +176,8 @@ def _find_with_helper(config: dict[str, Any], repository: str) -> Login | None:
     helper, key = helper_for(config, repository)
     if not helper:
         return None
-    login = ask(helper, key)
-    return ask(helper, _HUB) if login is None and key == HUB_KEY else login
+    login = query_helper(helper, key)
+    return query_helper(helper, _HUB) if login is None and key == HUB_KEY else login
 
 
 def helper_for(config: dict[str, Any], repository: str) -> tuple[str, str]:
@@ -185,7 +185,7 @@ def helper_for(config: dict[str, Any], repository: str) -> tuple[str, str]:
     helpers = _table(config, "credHelpers")
     host = repository.partition("/")[0]
     for key in _entries(helpers, repository):
-        return str(helpers[key]), HUB_KEY if host == _HUB else place_of(key)
+        return str(helpers[key]), HUB_KEY if host == _HUB else registry_scope(key)
     return str(config.get("credsStore") or ""), HUB_KEY if host == _HUB else host
 
 
@@ -207,7 +207,7 @@ def _decode(auth: str) -> str:
     return binascii.a2b_base64(auth.strip(), strict_mode=True).decode()
 
 
-def ask(helper: str, registry: str) -> Login | None:
+def query_helper(helper: str, registry: str) -> Login | None:
     """Ask a helper for a login; None if it has none. Raises CtlError."""
     code, output = run_helper(helper, "get", registry)
     if code:

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 KEYS = ("dangling", "reference", "label", "before", "since", "until")
 
 
-async def matching(images: "ImagesStub", candidates: Sequence["Image"], filters: Sequence[str]) -> list["Image"]:
+async def filter_images(images: "ImagesStub", candidates: Sequence["Image"], filters: Sequence[str]) -> list["Image"]:
     """The images of ``candidates`` that match all filters. With a ``reference`` filter, they keep only the matching
     names. Raises CtlError."""
     parsed: dict[str, list[str]] = {}
@@ -30,7 +30,7 @@ async def matching(images: "ImagesStub", candidates: Sequence["Image"], filters:
         return (await images.Inspect(pb.InspectRequest(image=name))).image
 
     try:
-        return await dockers.matching(
+        return await dockers.filter_images(
             candidates, parsed, find, min(map(parse_since, parsed.get("until", ())), default=None)
         )
     except ImageInputError as err:

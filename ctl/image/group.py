@@ -3,10 +3,10 @@ errors."""
 
 from __future__ import annotations
 
-from ctl.errors import WordedErrors
+from ctl.errors import RpcErrorTranslator
 from ctl.image.contract import images_at
 from ctl.parsing import cli
-from knarr.rpc.calls import finish
+from knarr.rpc.calls import run_blocking
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -60,12 +60,12 @@ def image_command(
     def decorate(function: Callable[..., Coroutine[Any, Any, Names]]) -> cli.Command:
         def command(context: Any, /, **values: Any) -> None:
             endpoint = context.ensure_runtime(is_listing)
-            names = finish(_run(function, endpoint, {**values, "cluster": context} if with_cluster else values))
+            names = run_blocking(_run(function, endpoint, {**values, "cluster": context} if with_cluster else values))
             if names and (others := context.neighbours()):
-                from knarr.spread import spread
+                from knarr.spread import replicate_images
 
-                with WordedErrors(endpoint):
-                    finish(spread(endpoint, others, names))
+                with RpcErrorTranslator(endpoint):
+                    run_blocking(replicate_images(endpoint, others, names))
 
         return cli.Command(function, name, command, **attributes)
 
@@ -73,7 +73,7 @@ def image_command(
 
 
 async def _run(function: Callable[..., Coroutine[Any, Any, Names]], endpoint: str, values: Any) -> Names:
-    with WordedErrors(endpoint):
+    with RpcErrorTranslator(endpoint):
         return await function(images_at(endpoint), **values)
 
 

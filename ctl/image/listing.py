@@ -11,7 +11,7 @@ from ctl.image.group import familiar, filter_option, image_command
 from ctl.parsing import cli
 from ctl.parsing.flags import warn_ignored
 from ctl.printing import zero
-from ctl.printing.rows import shown
+from ctl.printing.rows import format_rows
 
 if TYPE_CHECKING:
     from protos.knarr.images_pb2 import HistoryEntry, Image
@@ -64,9 +64,9 @@ async def ls(
         reference, filters = "", (f"reference={reference}", *filters)
     found = list((await images.List(pb.ListRequest(reference=reference))).images)
     if filters:
-        from ctl.image.filters import matching
+        from ctl.image.filters import filter_images
 
-        found = await matching(images, found, filters)
+        found = await filter_images(images, found, filters)
     if artifacts:
         found = [image for image in found if image.artifact_type]
     if quiet:
@@ -77,7 +77,7 @@ async def ls(
     hidden = {"Digest"} if not digests else set()
     hidden |= {"ArtifactType"} if not artifacts else set()
     columns = {name: heading for name, heading in _COLUMNS.items() if name not in hidden}
-    cli.echo(shown([row for image in found for row in _rows(image, no_trunc)], form, columns), nl=False)
+    cli.echo(format_rows([row for image in found for row in _rows(image, no_trunc)], form, columns), nl=False)
 
 
 def _rows(image: "Image", full: bool) -> Iterator[dict[str, str]]:
@@ -89,7 +89,7 @@ def _rows(image: "Image", full: bool) -> Iterator[dict[str, str]]:
             "Digest": digest,
             "ID": short(image.id, full),
             "CreatedSince": ago(image.created_s) if created else "N/A",
-            "CreatedAt": at(image.created_s) if created else "N/A",
+            "CreatedAt": format_time(image.created_s) if created else "N/A",
             "Size": human_size(image.size_bytes, 3),
             "ArtifactType": image.artifact_type,
         }
@@ -113,7 +113,7 @@ def ago(created_s: int) -> str:
     return f"{human_duration(max(time.time() - created_s, 0))} ago"
 
 
-def at(created_s: int) -> str:
+def format_time(created_s: int) -> str:
     """A time in docker's format."""
     return time.strftime("%Y-%m-%d %H:%M:%S %z %Z", time.localtime(created_s))
 
@@ -125,7 +125,7 @@ async def inspect(images: "ImagesStub", names: tuple[str, ...], form: str) -> No
     """Display details of images as JSON: docker's fields, and the OCI manifest."""
     responses = [await images.Inspect(pb.InspectRequest(image=name)) for name in names]
     documents = [_document(response) for response in responses]
-    text = shown(documents, form, {}) if form else json.dumps(documents, indent=4, ensure_ascii=False)
+    text = format_rows(documents, form, {}) if form else json.dumps(documents, indent=4, ensure_ascii=False)
     cli.echo(text, nl=not form, raw=True)
 
 
@@ -163,7 +163,7 @@ async def history(images: "ImagesStub", name: str, quiet: bool, human: bool, for
         warn_ignored("with --quiet", {"--format": form})
         cli.echo("".join(f"{short(e.id, no_trunc) or '<missing>'}\n" for e in entries), nl=False)
         return
-    cli.echo(shown([_history_row(entry, no_trunc, human) for entry in entries], form, _HISTORY), nl=False)
+    cli.echo(format_rows([_history_row(entry, no_trunc, human) for entry in entries], form, _HISTORY), nl=False)
 
 
 def _history_row(entry: "HistoryEntry", full: bool, human: bool) -> dict[str, str]:
@@ -174,7 +174,7 @@ def _history_row(entry: "HistoryEntry", full: bool, human: bool) -> dict[str, st
     return {
         "ID": short(entry.id, full) or "<missing>",
         "CreatedSince": since if entry.created_s else "N/A",
-        "CreatedAt": at(entry.created_s) if entry.created_s else "N/A",
+        "CreatedAt": format_time(entry.created_s) if entry.created_s else "N/A",
         "CreatedBy": command,
         "Size": human_size(entry.size_bytes, 3) if human else str(entry.size_bytes),
         "Comment": entry.comment,

@@ -5,9 +5,9 @@ from typing import TYPE_CHECKING
 
 from ctl.errors import CtlError
 from ctl.image.contract import pb
-from ctl.image.credentials import Login, find_login, place_of
+from ctl.image.credentials import Login, find_login, registry_scope
 from ctl.image.group import image_command
-from ctl.image.logins import forget, keep
+from ctl.image.logins import remove_login, store_login
 from ctl.parsing import cli
 
 if TYPE_CHECKING:
@@ -29,13 +29,13 @@ async def login(images: "ImagesStub", server: str, username: str, password_stdin
     """
     if password:
         raise CtlError("every user on this host can read a password on the command line: use --password-stdin")
-    scope = place_of(server)
+    scope = registry_scope(server)
     credentials = _resolve_login(scope, username, password_stdin)
     registry = scope.partition("/")[0]
     request = pb.CheckLoginRequest(registry=registry, auth=pb.Auth(**vars(credentials)))
     await images.CheckLogin(request)
     if credentials.username:
-        path = keep(scope, credentials)
+        path = store_login(scope, credentials)
         if path:
             cli.echo(f"The password is in {path}, unencrypted; a credential helper would encrypt it.", err=True)
     cli.echo("Login Succeeded")
@@ -66,8 +66,8 @@ def _resolve_login(scope: str, username: str, from_stdin: bool) -> Login:
 @cli.argument("server", default="docker.io", metavar="[REGISTRY]")
 def logout(context: object, server: str) -> None:
     """Log out of a registry (docker.io by default)."""
-    scope = place_of(server)
-    was_known, remaining = forget(scope)
+    scope = registry_scope(server)
+    was_known, remaining = remove_login(scope)
     cli.echo(f"Removing login credentials for {scope}" if was_known else f"Not logged in to {scope}")
     for path in remaining:
         cli.echo(f"{path} also has a login for {scope}: log out with the tool that manages that file", err=True)

@@ -8,11 +8,11 @@ from pathlib import Path
 from typing import Any
 
 from ctl.errors import CtlError
-from ctl.image.credentials import HUB_KEY, Login, helper_for, login_files, place_of, read_config, run_helper
+from ctl.image.credentials import HUB_KEY, Login, helper_for, login_files, read_config, registry_scope, run_helper
 from knarr.files import replacing
 
 
-def keep(scope: str, login: Login) -> str:
+def store_login(scope: str, login: Login) -> str:
     """Store a login for a registry or a part of one. Returns the file that now has the password unencrypted, or "" if a
     credential helper stores it. Raises CtlError."""
     path, key = login_files()[0], _key(scope)
@@ -30,7 +30,7 @@ def keep(scope: str, login: Login) -> str:
 
     def add(config: dict[str, Any]) -> None:
         auths = config["auths"] = dict(config.get("auths") or {})
-        for old in [old for old in auths if place_of(old) == scope]:
+        for old in [old for old in auths if registry_scope(old) == scope]:
             del auths[old]
         auths[key] = entry
 
@@ -38,20 +38,20 @@ def keep(scope: str, login: Login) -> str:
     return "" if helper else path
 
 
-def forget(scope: str) -> tuple[bool, list[str]]:
+def remove_login(scope: str) -> tuple[bool, list[str]]:
     """Remove a login that :func:`store_login` stored. Returns whether there was one, and other files that have one.
 
     Raises CtlError.
     """
     path, *others = login_files()
     config = read_config(path)
-    keys = [key for key in config.get("auths") or {} if place_of(key) == scope]
+    keys = [key for key in config.get("auths") or {} if registry_scope(key) == scope]
     helper, name = helper_for(config, scope)
     erased = bool(helper) and run_helper(helper, "get", name)[0] == 0 and run_helper(helper, "erase", name)[0] == 0
     if keys:
         _change(path, lambda config: [config["auths"].pop(key, None) for key in keys])
     remaining = [
-        other for other in others if any(place_of(key) == scope for key in read_config(other).get("auths") or {})
+        other for other in others if any(registry_scope(key) == scope for key in read_config(other).get("auths") or {})
     ]
     return bool(keys) or erased, remaining
 

@@ -65,9 +65,11 @@ async def prune(images: "ImagesStub", every: bool, filters: tuple[str, ...], for
         click.confirm(_PRUNE_WARNING.format(what), abort=True, err=True)
     selected = []
     if filters:
-        from ctl.image.filters import matching
+        from ctl.image.filters import filter_images
 
-        selected = [image.id for image in await matching(images, (await images.List(pb.ListRequest())).images, filters)]
+        selected = [
+            image.id for image in await filter_images(images, (await images.List(pb.ListRequest())).images, filters)
+        ]
     request = pb.PruneRequest(all=every, images=selected)
     response = await images.Prune(request) if selected or not filters else pb.PruneResponse()
     if response.deleted:

@@ -71,7 +71,7 @@ def _state(progress: Any) -> str:
     return f"{word} [{bar}] {human_size(progress.current_bytes)}/{human_size(progress.total_bytes)}"
 
 
-def steps_on(out: TextIO, style: str = "auto", quiet: bool = False, explain: bool = False) -> Steps | LiveSteps:
+def build_display(out: TextIO, style: str = "auto", quiet: bool = False, explain: bool = False) -> Steps | LiveSteps:
     """The display of a build: ``tty`` changes lines in place, ``plain`` prints them one after another, ``auto`` chooses
     by whether ``out`` is a terminal."""
     if style == "tty" or (style == "auto" and out.isatty() and not quiet):

@@ -3,32 +3,32 @@
 from collections.abc import Sequence
 from pathlib import Path
 
-from ctl.errors import CtlError, WordedErrors
+from ctl.errors import CtlError, RpcErrorTranslator
 from ctl.image.contract import images_at, pb
-from knarr.spread import is_ours, spread
+from knarr.spread import is_knarr_runtime, replicate_images
 
 
-async def catch_up(endpoint: str, others: Sequence[str], pull_records: Path | None = None) -> None:
+async def sync_images(endpoint: str, others: Sequence[str], pull_records: Path | None = None) -> None:
     """Copy the named images of ``endpoint`` to ``others``, if they lack them or have another image of that name.
 
     ``pull_records``: the directory in which the node's kubelet marks the images that it pulled with a pod's secret.
     These are not replicated, because every pod could use a copy. Raises CtlError.
     """
     private = {f"sha256:{path.stem}" for path in pull_records.glob("*.private")} if pull_records else set()
-    local = {name: image for name, image in (await _named(endpoint)).items() if image not in private}
+    local = {name: image for name, image in (await _ids_by_name(endpoint)).items() if image not in private}
     for other in others:
-        remote = await _named(other)
+        remote = await _ids_by_name(other)
         if names := [name for name, image in local.items() if remote.get(name) not in (image, "")]:
             try:
-                with WordedErrors(endpoint):
-                    await spread(endpoint, [other], names)
+                with RpcErrorTranslator(endpoint):
+                    await replicate_images(endpoint, [other], names)
             except OSError as err:
                 raise CtlError(str(err)) from err
 
 
-async def _named(endpoint: str) -> dict[str, str]:
+async def _ids_by_name(endpoint: str) -> dict[str, str]:
     """The image IDs by name. The IDs are empty for an external runtime."""
-    if not is_ours(endpoint):
+    if not is_knarr_runtime(endpoint):
         from knarr import containerd
 
         try:
@@ -38,6 +38,6 @@ async def _named(endpoint: str) -> dict[str, str]:
         return dict.fromkeys(
             [*names, *(name.removeprefix("docker.io/").removeprefix("library/") for name in names)], ""
         )
-    with WordedErrors(endpoint):
+    with RpcErrorTranslator(endpoint):
         images = (await images_at(endpoint).List(pb.ListRequest())).images
     return {name: image.id for image in images if not image.artifact_type for name in image.repo_tags}

@@ -9,11 +9,11 @@ from control.api.codec import DecodeError, yaml_documents
 from ctl.console.reading import text_of
 from ctl.kustomize import places
 from ctl.kustomize.files import Directory
-from ctl.kustomize.generators import absorb, generate, hash_of
+from ctl.kustomize.generators import add_generated, generate, hash_of
 from ctl.kustomize.images import set_image
-from ctl.kustomize.order import arranged
+from ctl.kustomize.order import sort_resources
 from ctl.kustomize.patches import apply_patch
-from ctl.kustomize.references import follow
+from ctl.kustomize.references import update_references
 from ctl.kustomize.replacements import replace
 from ctl.kustomize.resource import KustomizeError, Resource, Type, add
 from ctl.kustomize.schema import FIELDS, parse
@@ -23,7 +23,7 @@ from ctl.printing import yamltext
 COMPONENT = "Component"
 LOCAL = "config.kubernetes.io/local-config"
 """The annotation of objects that are only for tools, and are not printed."""
-FIXED = tuple(Type(kind=kind) for kind in ("CustomResourceDefinition", "APIService", "Namespace"))
+UNPREFIXED_KINDS = tuple(Type(kind=kind) for kind in ("CustomResourceDefinition", "APIService", "Namespace"))
 """Kinds whose names get no prefix or suffix."""
 
 Settings = dict[str, Any]
@@ -38,13 +38,15 @@ def build(path: Path) -> str:
         if resource.is_hashed:
             resource.remember()
             resource.metadata["name"] = f"{resource.name}-{hash_of(resource)}"
-    follow(resources)
+    update_references(resources)
     printed = [
         resource
         for resource in resources
         if (resource.metadata.get("annotations") or {}).get(LOCAL, "false") == "false"
     ]
-    return "---\n".join(yamltext.dump(resource.data) for resource in arranged(printed, settings.get("sortOptions")))
+    return "---\n".join(
+        yamltext.dump(resource.data) for resource in sort_resources(printed, settings.get("sortOptions"))
+    )
 
 
 def _settings(directory: Directory, is_component: bool) -> Settings:
@@ -70,7 +72,7 @@ def _accumulate(directory: Directory, settings: Settings, resources: list[Resour
             add(resources, map(Resource, load(f"{directory.path}/{name}", _text(directory, name))))
     for kind, member in (("ConfigMap", "configMapGenerator"), ("Secret", "secretGenerator")):
         for args in settings.get(member, ()):
-            absorb(resources, generate(kind, args, settings.get("generatorOptions", {}), directory.read))
+            add_generated(resources, generate(kind, args, settings.get("generatorOptions", {}), directory.read))
     for name in settings.get("components", ()):
         child = directory.enter(name)
         resources = _accumulate(child, _settings(child, True), resources)
@@ -132,7 +134,7 @@ def _set_namespace(resources: list[Resource], namespace: str, directory: Directo
 
 def _add_to_name(resources: list[Resource], text: str, directory: Directory, is_prefix: bool) -> None:
     for resource in resources:
-        if text and not any(resource.ids[0].type.fits(fixed) for fixed in FIXED):
+        if text and not any(resource.ids[0].type.fits(fixed) for fixed in UNPREFIXED_KINDS):
             (resource.prefixes if is_prefix else resource.suffixes).append(text)
             resource.remember()
             resource.metadata["name"] = f"{text}{resource.name}" if is_prefix else f"{resource.name}{text}"
@@ -145,7 +147,9 @@ def _adder(pairs: Mapping[str, str]) -> Callable[[Any], Any]:
 def _label(resources: list[Resource], entries: list[Settings], directory: Directory) -> None:
     for entry in entries:
         field_specs = [
-            places.Place(field["path"], Type(*(field.get(k) or "" for k in Type._fields)), bool(field.get("create")))
+            places.FieldSpec(
+                field["path"], Type(*(field.get(k) or "" for k in Type._fields)), bool(field.get("create"))
+            )
             for field in entry.get("fields") or ()
         ]
         field_specs += places.OWN_LABELS

@@ -95,7 +95,7 @@ def hash_of(resource: Resource) -> str:
     return hashlib.sha256(json_text(hashed).encode()).hexdigest()[:10].translate(_LETTERS)
 
 
-def absorb(resources: list[Resource], generated: Resource) -> None:
+def add_generated(resources: list[Resource], generated: Resource) -> None:
     """Add a generated object, or merge it into an existing one of that name, or replace that, depending on its
     ``behavior``."""
     matches = [resource for resource in resources if generated.id in resource.ids]

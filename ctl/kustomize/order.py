@@ -14,7 +14,7 @@ FIRST = (
 LAST = ("MutatingWebhookConfiguration", "ValidatingWebhookConfiguration")
 
 
-def arranged(resources: Sequence[Resource], options: Mapping[str, Any] | None) -> list[Resource]:
+def sort_resources(resources: Sequence[Resource], options: Mapping[str, Any] | None) -> list[Resource]:
     """Sort ``resources`` by ``sortOptions``: ``fifo`` keeps their order, ``legacy`` (the default) sorts by kind."""
     order = (options or {}).get("order") or ("legacy" if options is None else "fifo")
     if order not in ("fifo", "legacy"):

@@ -22,7 +22,7 @@ class _Deleted:
     """The type of DELETED, which marks a value that a patch deletes."""
 
 
-GONE = _Deleted()
+DELETED = _Deleted()
 
 
 def apply_patch(
@@ -88,10 +88,10 @@ def merge_into(
     if allowNameChange or allowKindChange:
         resource.remember()
     try:
-        merged = _merged(resource.data, {**patch, "apiVersion": resource.data.get("apiVersion")}, _descriptor(resource))
+        merged = _merge(resource.data, {**patch, "apiVersion": resource.data.get("apiVersion")}, _descriptor(resource))
     except TypeError as err:
         raise KustomizeError(f"{source}: {resource.id}: {err}") from err
-    if merged is GONE:
+    if merged is DELETED:
         return False
     resource.data = merged
     if not allowKindChange:
@@ -113,9 +113,9 @@ def _descriptor(resource: Resource) -> Descriptor | None:
     return None if kind.custom else kind.message.DESCRIPTOR
 
 
-def _merged(old: Any, patch: Any, descriptor: Descriptor | None) -> Any:
+def _merge(old: Any, patch: Any, descriptor: Descriptor | None) -> Any:
     if patch is None:
-        return GONE
+        return DELETED
     if not isinstance(patch, dict):
         if isinstance(old, (dict, list)):
             raise TypeError(f"{patch!r} cannot replace {'an object' if isinstance(old, dict) else 'a list'}")
@@ -123,15 +123,15 @@ def _merged(old: Any, patch: Any, descriptor: Descriptor | None) -> Any:
     if old is not None and not isinstance(old, dict):
         raise TypeError(f"an object cannot replace {old!r}")
     if patch.get(DIRECTIVE) == "delete":
-        return GONE
+        return DELETED
     result = {} if patch.get(DIRECTIVE) == "replace" else dict(old or {})
     for key, value in patch.items():
         if key == DIRECTIVE:
             continue
         field = _field(descriptor, key)
-        merge: Callable[..., Any] = _merge_list if isinstance(value, list) else _merged
+        merge: Callable[..., Any] = _merge_list if isinstance(value, list) else _merge
         new = merge(result.get(key), value, field if isinstance(value, list) else _inner(field))
-        if new is GONE:
+        if new is DELETED:
             result.pop(key, None)
         else:
             result[key] = new
@@ -148,7 +148,7 @@ def _merge_list(old: Any, patch: list[Any], field: Field | None) -> Any:
     directives = [item[DIRECTIVE] for item in patch if isinstance(item, dict) and [*item] == [DIRECTIVE]]
     items = [item for item in patch if not (isinstance(item, dict) and [*item] == [DIRECTIVE])]
     if "delete" in directives:
-        return GONE
+        return DELETED
     rest = [] if "replace" in directives else list(old or [])
     if not field.merge_key:
         return list(dict.fromkeys([*items, *rest]))
@@ -159,16 +159,16 @@ def _merge_list(old: Any, patch: list[Any], field: Field | None) -> Any:
     first = []
     for item in items:
         at = next(
-            (at for at, element in enumerate(rest) if element is not GONE and _is_same(element, item, keys)), None
+            (at for at, element in enumerate(rest) if element is not DELETED and _is_same(element, item, keys)), None
         )
-        merged = _merged(None if at is None else rest[at], item, _inner(field))
+        merged = _merge(None if at is None else rest[at], item, _inner(field))
         if at is not None and len(used) > 1:  # with several keys, the old elements keep their order
             rest[at] = merged
             continue
         first.append(merged)
         if at is not None:
             del rest[at]
-    return [item for item in (*first, *rest) if item is not GONE]
+    return [item for item in (*first, *rest) if item is not DELETED]
 
 
 def _is_same(one: Any, other: Any, keys: Sequence[str]) -> bool:

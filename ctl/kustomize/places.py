@@ -14,7 +14,7 @@ APPS, BATCH, RBAC = "apps", "batch", "rbac.authorization.k8s.io"
 ANY = Type()
 
 
-class Place(NamedTuple):
+class FieldSpec(NamedTuple):
     """A path in objects of a type. ``create``: create the field if it is missing."""
 
     path: str
@@ -22,7 +22,7 @@ class Place(NamedTuple):
     create: bool = False
 
 
-def change(resource: Resource, specs: Iterable[Place], update: Callable[[Any], Any], empty: Any = None) -> None:
+def change(resource: Resource, specs: Iterable[FieldSpec], update: Callable[[Any], Any], empty: Any = None) -> None:
     """Replace each value in these fields with ``update(value)``. ``empty`` is the initial value of a field that is
     created."""
     for field_spec in specs:
@@ -66,12 +66,12 @@ _TEMPLATES = (
     ("spec/jobTemplate", Type(BATCH, kind="CronJob")),
     ("spec/jobTemplate/spec/template", Type(BATCH, kind="CronJob")),
 )
-OWN_LABELS = (Place("metadata/labels", create=True),)
-TEMPLATE_LABELS = tuple(Place(f"{path}/metadata/labels", kind, True) for path, kind in _TEMPLATES)
-CLAIM_LABELS = (Place("spec/volumeClaimTemplates[]/metadata/labels", Type(APPS, kind="StatefulSet"), True),)
+OWN_LABELS = (FieldSpec("metadata/labels", create=True),)
+TEMPLATE_LABELS = tuple(FieldSpec(f"{path}/metadata/labels", kind, True) for path, kind in _TEMPLATES)
+CLAIM_LABELS = (FieldSpec("spec/volumeClaimTemplates[]/metadata/labels", Type(APPS, kind="StatefulSet"), True),)
 ANNOTATIONS = (
-    Place("metadata/annotations", create=True),
-    *(Place(f"{path}/metadata/annotations", kind, True) for path, kind in _TEMPLATES),
+    FieldSpec("metadata/annotations", create=True),
+    *(FieldSpec(f"{path}/metadata/annotations", kind, True) for path, kind in _TEMPLATES),
 )
 _AFFINITY = "spec/template/spec/affinity"
 _SPREAD = (
@@ -86,16 +86,19 @@ _SPREAD = (
     "spec/template/spec/topologySpreadConstraints/labelSelector/matchLabels",
 )
 SELECTORS = (
-    Place("spec/selector", Type("", "v1", "Service"), True),
-    Place("spec/selector", Type("", "v1", "ReplicationController"), True),
-    *(Place("spec/selector/matchLabels", Type(kind=kind), True) for kind in ("Deployment", "ReplicaSet", "DaemonSet")),
-    Place("spec/selector/matchLabels", Type(APPS, kind="StatefulSet"), True),
-    *(Place(path, Type(APPS, kind=kind)) for kind in ("Deployment", "StatefulSet") for path in _SPREAD),
-    Place("spec/selector/matchLabels", Type(BATCH, kind="Job")),
-    Place("spec/jobTemplate/spec/selector/matchLabels", Type(BATCH, kind="CronJob")),
-    Place("spec/selector/matchLabels", Type("policy", kind="PodDisruptionBudget")),
+    FieldSpec("spec/selector", Type("", "v1", "Service"), True),
+    FieldSpec("spec/selector", Type("", "v1", "ReplicationController"), True),
     *(
-        Place(f"spec/{path}/matchLabels", Type("networking.k8s.io", kind="NetworkPolicy"))
+        FieldSpec("spec/selector/matchLabels", Type(kind=kind), True)
+        for kind in ("Deployment", "ReplicaSet", "DaemonSet")
+    ),
+    FieldSpec("spec/selector/matchLabels", Type(APPS, kind="StatefulSet"), True),
+    *(FieldSpec(path, Type(APPS, kind=kind)) for kind in ("Deployment", "StatefulSet") for path in _SPREAD),
+    FieldSpec("spec/selector/matchLabels", Type(BATCH, kind="Job")),
+    FieldSpec("spec/jobTemplate/spec/selector/matchLabels", Type(BATCH, kind="CronJob")),
+    FieldSpec("spec/selector/matchLabels", Type("policy", kind="PodDisruptionBudget")),
+    *(
+        FieldSpec(f"spec/{path}/matchLabels", Type("networking.k8s.io", kind="NetworkPolicy"))
         for path in ("podSelector", "ingress/from/podSelector", "egress/to/podSelector")
     ),
 )
@@ -103,18 +106,18 @@ SELECTORS = (
 # --- numbers, images, namespaces -----------------------------------------------------------------------------------
 
 REPLICAS = tuple(
-    Place("spec/replicas", Type(kind=kind), True)
+    FieldSpec("spec/replicas", Type(kind=kind), True)
     for kind in ("Deployment", "ReplicationController", "ReplicaSet", "StatefulSet")
 )
 IMAGES = tuple(
-    Place(f"{spec}/{path}")
+    FieldSpec(f"{spec}/{path}")
     for spec in ("spec", "spec/template/spec")
     for path in ("containers[]/image", "initContainers[]/image", "volumes[]/image/reference")
 )
 NAMESPACES = (
-    Place("metadata/name", Type("", "v1", "Namespace"), True),
-    Place("spec/service/namespace", Type("apiregistration.k8s.io", kind="APIService"), True),
-    Place(
+    FieldSpec("metadata/name", Type("", "v1", "Namespace"), True),
+    FieldSpec("spec/service/namespace", Type("apiregistration.k8s.io", kind="APIService"), True),
+    FieldSpec(
         "spec/conversion/webhook/clientConfig/service/namespace",
         Type("apiextensions.k8s.io", kind="CustomResourceDefinition"),
     ),
@@ -135,8 +138,8 @@ _CONFIGURED = tuple(kind for kind in _PODS if kind != "ReplicationController")
 _RUNNING = ("Pod", "StatefulSet", "Deployment", "ReplicationController", "CronJob", "Job", "DaemonSet")
 
 
-def _in_pods(kinds: Sequence[str], *paths: str) -> list[Place]:
-    return [Place(f"{_PODS[kind]}/{path}", Type(kind=kind)) for kind in kinds for path in paths]
+def _in_pods(kinds: Sequence[str], *paths: str) -> list[FieldSpec]:
+    return [FieldSpec(f"{_PODS[kind]}/{path}", Type(kind=kind)) for kind in kinds for path in paths]
 
 
 def _sources(reference: str, variable: str) -> list[str]:
@@ -147,15 +150,15 @@ def _sources(reference: str, variable: str) -> list[str]:
     ]
 
 
-def _at(kind: str, *paths: str, group: str = "") -> list[Place]:
-    return [Place(path, Type(group, kind=kind)) for path in paths]
+def _at(kind: str, *paths: str, group: str = "") -> list[FieldSpec]:
+    return [FieldSpec(path, Type(group, kind=kind)) for path in paths]
 
 
 _NGINX = "metadata/annotations/nginx.ingress.kubernetes.io\\/"
 _ROLES = [*_at("Role", "rules/resourceNames"), *_at("ClusterRole", "rules/resourceNames")]
 _BINDINGS = ("RoleBinding", "ClusterRoleBinding")
 
-REFERENCES: tuple[tuple[Type, list[Place]], ...] = (
+REFERENCES: tuple[tuple[Type, list[FieldSpec]], ...] = (
     *(
         (Type(kind=kind), _at("HorizontalPodAutoscaler", "spec/scaleTargetRef/name"))
         for kind in ("Deployment", "ReplicationController", "ReplicaSet", "StatefulSet")

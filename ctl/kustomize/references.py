@@ -3,11 +3,11 @@
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from ctl.kustomize.places import REFERENCES, Place, change
-from ctl.kustomize.resource import NOWHERE, KustomizeError, Resource, Type
+from ctl.kustomize.places import REFERENCES, FieldSpec, change
+from ctl.kustomize.resource import CLUSTER_SCOPE, KustomizeError, Resource, Type
 
 
-def follow(resources: Sequence[Resource]) -> None:
+def update_references(resources: Sequence[Resource]) -> None:
     """Replace former names in references with the current ones. Raises KustomizeError if several objects had the same
     name."""
     for referrer in resources:
@@ -18,7 +18,7 @@ def follow(resources: Sequence[Resource]) -> None:
                     change(referrer, [spec], _renamer(referrer, target, spec, resources))
 
 
-def _renamer(referrer: Resource, target: Type, spec: Place, resources: Sequence[Resource]) -> Callable[[Any], Any]:
+def _renamer(referrer: Resource, target: Type, spec: FieldSpec, resources: Sequence[Resource]) -> Callable[[Any], Any]:
     def rename(value: Any) -> Any:
         if isinstance(value, list):
             return [rename(item) for item in value]
@@ -32,7 +32,7 @@ def _renamer(referrer: Resource, target: Type, spec: Place, resources: Sequence[
 
 
 def _rename_object_reference(
-    value: dict[str, Any], referrer: Resource, target: Type, spec: Place, candidates: Sequence[Resource]
+    value: dict[str, Any], referrer: Resource, target: Type, spec: FieldSpec, candidates: Sequence[Resource]
 ) -> dict[str, Any]:
     """Update a reference that is an object with a name and perhaps a namespace."""
     if "name" not in value:
@@ -51,7 +51,7 @@ def _candidates(referrer: Resource, resources: Sequence[Resource]) -> list[Resou
     """The objects to which ``referrer`` can refer: those in its namespace, those without one, and those in the
     namespaces of a role binding's service accounts."""
     namespace = referrer.id.namespace
-    if namespace == NOWHERE:
+    if namespace == CLUSTER_SCOPE:
         return list(resources)
     others = {
         str(subject.get("namespace") or "") for subject in referrer.subjects if subject.get("kind") == "ServiceAccount"
@@ -59,12 +59,12 @@ def _candidates(referrer: Resource, resources: Sequence[Resource]) -> list[Resou
     return [
         resource
         for resource in resources
-        if resource.id.namespace in (NOWHERE, namespace) or resource.namespace in others - {""}
+        if resource.id.namespace in (CLUSTER_SCOPE, namespace) or resource.namespace in others - {""}
     ]
 
 
 def _find_referent(
-    name: str, referrer: Resource, target: Type, spec: Place, candidates: Sequence[Resource]
+    name: str, referrer: Resource, target: Type, spec: FieldSpec, candidates: Sequence[Resource]
 ) -> Resource | None:
     """The object of type ``target`` that formerly had this name; None if there is none."""
     matches = [
@@ -77,8 +77,10 @@ def _find_referent(
         role_type = Type(str(role["apiGroup"] or ""), kind=str(role["kind"] or ""))
         matches = [resource for resource in matches if any(old.type.fits(role_type) for old in resource.earlier)]
     namespace = referrer.id.namespace
-    if namespace != NOWHERE:
-        matches = [e for e in matches if e.id.namespace in (NOWHERE, namespace) or e.type.kind == "ServiceAccount"]
+    if namespace != CLUSTER_SCOPE:
+        matches = [
+            e for e in matches if e.id.namespace in (CLUSTER_SCOPE, namespace) or e.type.kind == "ServiceAccount"
+        ]
     if len(matches) > 1:
         matches = [resource for resource in matches if _has_same_affixes(resource, referrer, True)]
     if len(matches) > 1:

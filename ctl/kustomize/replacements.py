@@ -6,7 +6,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
 from ctl.kustomize.resource import DEFAULT_NAMESPACE, KustomizeError, Resource, Type
-from ctl.kustomize.selectors import has_marks, names_anything, selects
+from ctl.kustomize.selectors import has_any_field, matches_metadata, selects
 
 NAME = "metadata.name"
 """The default field."""
@@ -58,12 +58,12 @@ def _is_source(resource: Resource, source: Mapping[str, Any]) -> bool:
 
 
 def _is_target(resource: Resource, target: Mapping[str, Any]) -> bool:
-    if not selects(target["select"], resource) or not has_marks(target["select"], resource):
+    if not selects(target["select"], resource) or not matches_metadata(target["select"], resource):
         return False
     for reject in target.get("reject") or []:
-        if names_anything(reject) and selects(reject, resource):
+        if has_any_field(reject) and selects(reject, resource):
             return False
-        if names_anything(reject, ("labelSelector", "annotationSelector")) and has_marks(reject, resource):
+        if has_any_field(reject, ("labelSelector", "annotationSelector")) and matches_metadata(reject, resource):
             return False
     return True
 

@@ -7,7 +7,7 @@ from typing import Any, NamedTuple
 from ctl.errors import CtlError
 
 DEFAULT_NAMESPACE = "default"
-NOWHERE = "(cluster)"
+CLUSTER_SCOPE = "(cluster)"
 """The namespace in the ids of objects that have none."""
 
 _CLUSTER_SCOPED = frozenset(
@@ -55,7 +55,7 @@ class Id(NamedTuple):
     namespace: str
 
     def __str__(self) -> str:
-        where = "" if self.namespace in (DEFAULT_NAMESPACE, NOWHERE) else f" in {self.namespace}"
+        where = "" if self.namespace in (DEFAULT_NAMESPACE, CLUSTER_SCOPE) else f" in {self.namespace}"
         return f"{self.type.kind} {self.name}{where}"
 
 
@@ -109,7 +109,7 @@ class Resource:
     @property
     def id(self) -> Id:
         """The current ID."""
-        return Id(self.type, self.name, (self.namespace or DEFAULT_NAMESPACE) if self.is_namespaced else NOWHERE)
+        return Id(self.type, self.name, (self.namespace or DEFAULT_NAMESPACE) if self.is_namespaced else CLUSTER_SCOPE)
 
     @property
     def ids(self) -> list[Id]:

@@ -9,9 +9,9 @@ from control.api.scalars import describe
 from ctl.kustomize.resource import KustomizeError
 
 QUOTE = "; quote it"
-EACH = "*"
+ANY_KEY = "*"
 """Stands for any field name."""
-_PAIRS = {EACH: str}
+_PAIRS = {ANY_KEY: str}
 _TYPE = {"group": str, "version": str, "kind": str}
 _ID = {**_TYPE, "name": str, "namespace": str}
 _SELECTOR = {**_ID, "labelSelector": str, "annotationSelector": str}
@@ -58,7 +58,7 @@ FIELDS: dict[str, Any] = {
     ],
     "sortOptions": {"order": str, "legacySortOptions": {"orderFirst": [str], "orderLast": [str]}},
 }
-ELSEWHERE = (
+UNSUPPORTED = (
     *("vars", "crds", "openapi", "configurations", "generators", "transformers", "validators"),
     *("helmCharts", "helmGlobals", "helmChartInflationGenerator", "buildMetadata"),
 )
@@ -76,7 +76,7 @@ def parse(name: str, text: str, shape: Any = FIELDS) -> dict[str, Any]:
     typed = typed_in(text)
     errors = [
         f"{path}: {error}" + (f': "{typed(0, f".{path}")}"' if error.endswith(QUOTE) else "")
-        for path, error in _faults(documents[0], shape, "")
+        for path, error in _errors(documents[0], shape, "")
     ]
     if errors:
         raise KustomizeError(f"{name}: " + "\n  ".join(errors))
@@ -84,7 +84,7 @@ def parse(name: str, text: str, shape: Any = FIELDS) -> dict[str, Any]:
     return document
 
 
-def _faults(value: Any, shape: Any, path: str) -> Iterator[tuple[str, str]]:
+def _errors(value: Any, shape: Any, path: str) -> Iterator[tuple[str, str]]:
     if value is None:
         return
     if isinstance(shape, list):
@@ -94,15 +94,15 @@ def _faults(value: Any, shape: Any, path: str) -> Iterator[tuple[str, str]]:
         for index, item in enumerate(value):
             if item is None:
                 yield f"{path}[{index}]", "is empty"
-            yield from _faults(item, shape[0], f"{path}[{index}]")
+            yield from _errors(item, shape[0], f"{path}[{index}]")
     elif isinstance(shape, dict):
         if not isinstance(value, dict):
             yield path, f"expected an object, got {describe(value)}"
             return
         for key, item in value.items():
             at = f"{path}.{key}" if path else str(key)
-            if known := shape.get(key) or shape.get(EACH):
-                yield from _faults(item, known, at)
+            if known := shape.get(key) or shape.get(ANY_KEY):
+                yield from _errors(item, known, at)
             else:
                 yield at, _unknown(str(key), shape)
     elif type(value) is not shape:
@@ -112,7 +112,7 @@ def _faults(value: Any, shape: Any, path: str) -> Iterator[tuple[str, str]]:
 
 
 def _unknown(key: str, shape: dict[str, Any]) -> str:
-    if shape is FIELDS and key in ELSEWHERE:
+    if shape is FIELDS and key in UNSUPPORTED:
         return "this field of kustomize is not supported here: build with kustomize itself, and apply what it prints"
     matches = difflib.get_close_matches(key, shape, n=1)
     return "unknown field" + (f", did you mean {matches[0]}?" if matches else "")

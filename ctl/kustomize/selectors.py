@@ -16,7 +16,7 @@ def select(resources: Iterable[Resource], target: Mapping[str, Any]) -> list[Res
         if fits(target, resource.type)
         and any(_matches(target.get("namespace"), known.namespace) for known in (resource.ids[0], resource.id))
         and any(_matches(target.get("name"), known.name) for known in (resource.ids[0], resource.id))
-        and has_marks(target, resource)
+        and matches_metadata(target, resource)
     ]
 
 
@@ -25,7 +25,7 @@ def fits(target: Mapping[str, Any], type_: Type) -> bool:
     return all(_matches(target.get(name), getattr(type_, name)) for name in Type._fields)
 
 
-def has_marks(target: Mapping[str, Any], resource: Resource) -> bool:
+def matches_metadata(target: Mapping[str, Any], resource: Resource) -> bool:
     """Whether labels and annotations match those in ``target``."""
     for member, selector in (("labels", "labelSelector"), ("annotations", "annotationSelector")):
         try:
@@ -47,7 +47,7 @@ def selects(target: Mapping[str, Any], resource: Resource) -> bool:
     )
 
 
-def names_anything(target: Mapping[str, Any], members: Sequence[str] = (*Type._fields, "name", "namespace")) -> bool:
+def has_any_field(target: Mapping[str, Any], members: Sequence[str] = (*Type._fields, "name", "namespace")) -> bool:
     """Whether ``target`` has any of these members."""
     return any(target.get(member) for member in members)
 

@@ -31,7 +31,7 @@ def load(name: str, text: str, is_patch: bool = False) -> list[dict[str, Any]]:
     """The objects in a file, with lists split into their items. Raises KustomizeError for an object without kind or
     name."""
     try:
-        documents = [_whole(data) for data in yamltext.load(text, _Loader)]
+        documents = [_normalize(data) for data in yamltext.load(text, _Loader)]
     except DecodeError as err:
         raise KustomizeError(f"{name}: {err}") from err
     return [item for data in documents if data != {} for item in _items(name, data, is_patch)]
@@ -46,10 +46,10 @@ def _items(name: str, data: Any, is_patch: bool) -> list[dict[str, Any]]:
     return [data]
 
 
-def _whole(value: Any) -> Any:
+def _normalize(value: Any) -> Any:
     """Convert numbers to their form in JSON: 1.0 is 1."""
     if isinstance(value, dict):
-        return {str(key): _whole(item) for key, item in value.items()}
+        return {str(key): _normalize(item) for key, item in value.items()}
     if isinstance(value, list):
-        return [_whole(item) for item in value]
+        return [_normalize(item) for item in value]
     return int(value) if isinstance(value, float) and value.is_integer() and abs(value) < 1e21 else value

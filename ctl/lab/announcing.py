@@ -26,7 +26,7 @@ DEADLINE_S = 120.0
 RETRY_S = 1.0
 
 
-def send(machine: Machine, directory: Path) -> None:
+def start_publisher(machine: Machine, directory: Path) -> None:
     """Start the publisher in ``machine``. It exits when the machine stops."""
     argv = machine.words(sys.executable, "-P", "-m", __name__, str(directory))
     subprocess.run(
@@ -39,7 +39,7 @@ def send(machine: Machine, directory: Path) -> None:
     )
 
 
-def teller(planes: Sequence[str], cuts: Collection[Cut]) -> str | None:
+def best_connected(planes: Sequence[str], cuts: Collection[Cut]) -> str | None:
     """The control plane with two-way connectivity to the most others: it is on the side that has quorum. Pure."""
 
     def reached(plane: str) -> int:
@@ -48,7 +48,7 @@ def teller(planes: Sequence[str], cuts: Collection[Cut]) -> str | None:
     return max(planes, key=reached, default=None)
 
 
-async def tell(directory: Path, state_dir: Path) -> None:
+async def publish_events(directory: Path, state_dir: Path) -> None:
     """Create the events that the cluster does not have yet."""
     from control.client import errors
     from ctl.connecting.context import Context
@@ -74,7 +74,7 @@ def event_of(entry: Entry) -> "core.Event":
     """The event for an entry. Pure."""
     from protos.k8s import core_v1_pb2 as core
 
-    kind = "Warning" if entry.what in timeline.TROUBLES else "Normal"
+    kind = "Warning" if entry.what in timeline.WARNING_REASONS else "Normal"
     event = core.Event(type=kind, reason=entry.what, message=entry.message, count=1, reportingComponent="lab")
     event.metadata.namespace, event.metadata.name = "default", f"{entry.machine}.{int(entry.at * 1e9):x}"
     involved = event.involvedObject
@@ -86,4 +86,4 @@ def event_of(entry: Entry) -> "core.Event":
 
 
 if __name__ == "__main__":
-    asyncio.run(tell(Path(sys.argv[1]), Path(os.environ["KNARR_STATE_DIR"])))
+    asyncio.run(publish_events(Path(sys.argv[1]), Path(os.environ["KNARR_STATE_DIR"])))

@@ -17,8 +17,8 @@ from typing import TYPE_CHECKING, Any, Self
 
 from ctl.connecting.context import environment_for
 from ctl.errors import CtlError, explain
-from ctl.lab.offset import free_offset, give_back
-from ctl.local.running.ports import SHIFTS
+from ctl.lab.offset import free_offset, release_offset
+from ctl.local.running.ports import PORT_OFFSETS
 from ctl.local.state.layout import Layout
 from ctl.local.state.settings import read_settings
 
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from ctl.lab.lab import Lab
     from ctl.lab.machine import Machine
 
-OFFSETS = SHIFTS[37:]
+OFFSETS = PORT_OFFSETS[37:]
 """Port offsets to choose from, above the ports of the default cluster."""
 
 
@@ -87,7 +87,7 @@ class Cluster:
 
             lines: list[str] = []
             self._lab.start(self.machines)
-            forming.form(self._lab, self.control_planes or forming.planes_of(self.machines), lines.append)
+            forming.form(self._lab, self.control_planes or forming.default_control_planes(self.machines), lines.append)
             return "\n".join(lines)
         flags = ["--rest" if self.rest else "--no-rest"]
         flags.append("--restart" if self.restart else "--no-restart")
@@ -101,7 +101,7 @@ class Cluster:
         try:
             self.ctl("down", "--purge")
         finally:
-            give_back(self.port_offset)
+            release_offset(self.port_offset)
             self._remove_temporary()
 
     def _remove_temporary(self) -> None:

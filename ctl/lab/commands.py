@@ -54,7 +54,7 @@ def up(lab: Lab, machines: int, planes: int | None) -> None:
     stopped machines or add more. With '--control-planes 0' no cluster is created: run 'ctl up' and 'ctl join' yourself.
     """
     if planes is None:
-        planes = forming.planes_of(machines)
+        planes = forming.default_control_planes(machines)
     if planes > machines:
         raise LabError(f"{planes} control planes need as many machines: add --machines {planes}")
     is_new = not lab.exists
@@ -126,7 +126,7 @@ def heal(lab: Lab, names: Sequence[str]) -> None:
     cli.echo(lab.heal(*names))
 
 
-def _each(name: str, text: str, act: Callable[[Lab, str], str]) -> cli.Command:
+def _per_machine_command(name: str, text: str, act: Callable[[Lab, str], str]) -> cli.Command:
     """Build a command that applies one action to each named machine."""
 
     @cli.argument("names", nargs=-1, required=True, metavar="MACHINE...")
@@ -147,10 +147,14 @@ def _start(lab: Lab, name: str) -> str:
     return f"{message}\n{forming.start(machine)}" if machine.layout.settings.exists() else message
 
 
-kill = _each("kill", "Power off machines: they stop responding immediately, and their files are kept.", Lab.kill)
-pause = _each("pause", "Stop all processes of machines, as if they hang: connections stay open.", Lab.pause)
-resume = _each("resume", "Resume paused machines.", Lab.resume)
-start = _each("start", "Start machines that were killed, and their cluster components.", _start)
+kill = _per_machine_command(
+    "kill", "Power off machines: they stop responding immediately, and their files are kept.", Lab.kill
+)
+pause = _per_machine_command(
+    "pause", "Stop all processes of machines, as if they hang: connections stay open.", Lab.pause
+)
+resume = _per_machine_command("resume", "Resume paused machines.", Lab.resume)
+start = _per_machine_command("start", "Start machines that were killed, and their cluster components.", _start)
 
 
 @cli.command()

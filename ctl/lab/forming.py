@@ -10,13 +10,13 @@ from ctl.local.state.errors import LabError
 LAN_FIRST, LAN_BITS = 240, 28
 """The addresses of the link that services of type LoadBalancer get."""
 
-SURVIVORS = 3
+HA_CONTROL_PLANES = 3
 """With this many control planes, a cluster survives the loss of any machine."""
 
 
-def planes_of(machines: int) -> int:
+def default_control_planes(machines: int) -> int:
     """The default number of control planes for this many machines. Pure."""
-    return SURVIVORS if machines >= SURVIVORS else 1
+    return HA_CONTROL_PLANES if machines >= HA_CONTROL_PLANES else 1
 
 
 def form(lab: Lab, planes: int, report: Callable[[str], None]) -> None:
@@ -34,17 +34,17 @@ def form(lab: Lab, planes: int, report: Callable[[str], None]) -> None:
             continue
         if not known:
             lan = f"{lab.network.rpartition('.')[0]}.{LAN_FIRST}/{LAN_BITS}"
-            report(_last(machine, "up", f"--load-balancer-range={lan}"))
+            report(_run_for_summary(machine, "up", f"--load-balancer-range={lan}"))
         else:
             token_command = ["token", "create", *(["--control-plane"] if number < planes else [])]
-            report(_last(machine, *run(known[0], *token_command).split()[1:]))
+            report(_run_for_summary(machine, *run(known[0], *token_command).split()[1:]))
         known.append(machine)
     lab.announce()
 
 
 def start(machine: Machine) -> str:
     """Start a machine's stopped components. Returns the summary line of ``ctl up``. Raises LabError."""
-    return _last(machine, "up")
+    return _run_for_summary(machine, "up")
 
 
 def run(machine: Machine, *words: str) -> str:
@@ -55,7 +55,7 @@ def run(machine: Machine, *words: str) -> str:
     return result.stdout
 
 
-def _last(machine: Machine, *words: str) -> str:
+def _run_for_summary(machine: Machine, *words: str) -> str:
     """Run a ``ctl`` command on a machine, and return its summary line."""
     lines = run(machine, *words).splitlines()
     summaries = [line for line in lines if line.startswith(("up in", "joined in", "already up"))]

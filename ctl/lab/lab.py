@@ -18,7 +18,7 @@ from shutil import which
 
 from pyroute2 import IPRoute
 
-from control.insight.words import listed
+from control.insight.words import join_names
 from ctl.lab import announcing, switch, timeline
 from ctl.lab.machine import Machine, boot
 from ctl.lab.switch import Cut
@@ -37,7 +37,7 @@ MACHINES_MAX = 20
 NETWORKS = [f"198.18.{number}" for number in range(256)]
 """The links: a range for benchmarks (RFC 2544), which is routed nowhere."""
 SWITCH = "switch"
-SWITCH_HOST, COMPUTER_HOST, FIRST_HOST = 1, 2, 10
+SWITCH_OCTET, HOST_OCTET, FIRST_MACHINE_OCTET = 1, 2, 10
 """The last octet of the addresses of the switch, the host and the first machine."""
 
 
@@ -157,7 +157,7 @@ class Lab:
             lost += [] if one_way else [[other, name] for other in others]
             state.cuts += [cut for cut in lost if cut not in state.cuts]
             self._apply_cuts(state)
-        receivers = listed(others, MACHINES_MAX)
+        receivers = join_names(others, MACHINES_MAX)
         message = f"nothing that {name} sends reaches {receivers}" if one_way else f"{name} is cut off from {receivers}"
         return self._record(timeline.CUT, name, message)
 
@@ -174,8 +174,8 @@ class Lab:
             state.cuts = [cut for cut in state.cuts if cut not in healed]
             self._apply_cuts(state)
         if not healed:
-            return "no link is cut" + (f" there: {self.described()}" if state.cuts else "")
-        between = f"{first[0]} and {listed(others, MACHINES_MAX)} reach each other again" if others else ""
+            return "no link is cut" + (f" there: {self.describe_cuts()}" if state.cuts else "")
+        between = f"{first[0]} and {join_names(others, MACHINES_MAX)} reach each other again" if others else ""
         message = between or (
             f"{first[0]} reaches all others again" if first else "all machines reach each other again"
         )
@@ -254,7 +254,7 @@ class Lab:
         self._check([name])
         return self.status(name)
 
-    def described(self) -> str:
+    def describe_cuts(self) -> str:
         """The cuts as text."""
         return ", ".join(f"{sender} to {receiver}" for sender, receiver in sorted(self.cuts()))
 
@@ -308,7 +308,7 @@ class Lab:
             switch.set_up(switch_machine)
             if self._is_linked:
                 state.device = f"knarr-lab{state.network.rpartition('.')[2]}"
-                switch.plug_host(switch_machine, state.device, f"{state.network}.{COMPUTER_HOST}")
+                switch.plug_host(switch_machine, state.device, f"{state.network}.{HOST_OCTET}")
         for name in state.processes:
             if name != SWITCH and self._is_on(state, name):
                 switch.plug(switch_machine, self._machine(state, name))
@@ -316,7 +316,7 @@ class Lab:
             self._apply_cuts(state)
 
     def _apply_cuts(self, state: State) -> None:
-        switch.lose(self._machine(state, SWITCH), {(sender, receiver) for sender, receiver in state.cuts})
+        switch.apply_cuts(self._machine(state, SWITCH), {(sender, receiver) for sender, receiver in state.cuts})
 
     def _others(self, name: str, others: Sequence[str]) -> tuple[str, ...]:
         self._check([name, *others])
@@ -332,7 +332,7 @@ class Lab:
         for name in names:
             if name not in known:
                 has = "one machine, " if len(known) == 1 else ""
-                raise LabError(f"there is no machine {name}: the lab has {has}{listed(known, MACHINES_MAX)}")
+                raise LabError(f"there is no machine {name}: the lab has {has}{join_names(known, MACHINES_MAX)}")
 
     def _record(self, reason: str, machine: str, message: str) -> str:
         """Add an entry to the timeline, and publish it to the cluster. Returns the message."""
@@ -342,8 +342,8 @@ class Lab:
 
     def announce(self) -> None:
         """Publish the timeline to the cluster on the machines, if there is one."""
-        if self._tells and (name := announcing.teller([plane.name for plane in self.planes()], self.cuts())):
-            announcing.send(self.machines()[name], self.directory)
+        if self._tells and (name := announcing.best_connected([plane.name for plane in self.planes()], self.cuts())):
+            announcing.start_publisher(self.machines()[name], self.directory)
 
 
 def _is_control_plane(machine: Machine) -> bool:
@@ -354,7 +354,7 @@ def _is_control_plane(machine: Machine) -> bool:
 
 
 def _address(state: State, name: str) -> str:
-    number = SWITCH_HOST if name == SWITCH else FIRST_HOST + string.ascii_lowercase.index(name)
+    number = SWITCH_OCTET if name == SWITCH else FIRST_MACHINE_OCTET + string.ascii_lowercase.index(name)
     return f"{state.network}.{number}"
 
 

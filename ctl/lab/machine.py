@@ -46,8 +46,8 @@ LAUNCH = '"$@" & echo $!'
 RUN = '"$@"; exit $?'
 """Runs a command in the namespaces that its shell has entered. The shell itself stays outside the PID namespace, so
 that pausing the machine does not stop it. nsenter would stop with its child, and not resume with it."""
-KINDS = ("--net", "--mount", "--uts", "--pid")
-END_S = 10.0
+NAMESPACE_FLAGS = ("--net", "--mount", "--uts", "--pid")
+STOP_TIMEOUT_S = 10.0
 
 
 @dataclass(frozen=True)
@@ -76,7 +76,7 @@ class Machine:
 
     def words(self, *command: str) -> list[str]:
         """The command line that runs ``command`` on the machine."""
-        enter = ["nsenter", *KINDS, "--no-fork", "-t", str(self.process.pid), f"--wdns={Path.cwd()}"]
+        enter = ["nsenter", *NAMESPACE_FLAGS, "--no-fork", "-t", str(self.process.pid), f"--wdns={Path.cwd()}"]
         return [*enter, "sh", "-c", RUN, "sh", *command]
 
     def environment(self) -> Mapping[str, str]:
@@ -127,7 +127,7 @@ class Machine:
             try:
                 if self.process.alive():  # checked after pidfd_open, which keeps the pid from being reused
                     compat.pidfd_send_signal(pidfd, signal.SIGKILL)
-                    select.select([pidfd], [], [], END_S)
+                    select.select([pidfd], [], [], STOP_TIMEOUT_S)
             finally:
                 os.close(pidfd)
         if self.is_on:
@@ -138,7 +138,7 @@ class Machine:
 def boot(name: str, address: str, directory: Path) -> Machine:
     """Start a machine. Raises LabError."""
     directory.mkdir(parents=True, exist_ok=True)
-    namespaces = (*KINDS, "--fork", "--mount-proc", "--kill-child")
+    namespaces = (*NAMESPACE_FLAGS, "--fork", "--mount-proc", "--kill-child")
     init_argv = [
         "unshare",
         *namespaces,
@@ -180,7 +180,7 @@ def _remove_cgroups(layout: Layout) -> None:
         node_layouts = [node.files(layout) for node in nodes(read_settings(layout))]
     except LabError:  # it had no cluster
         return
-    deadline = time.monotonic() + END_S
+    deadline = time.monotonic() + STOP_TIMEOUT_S
     for files in node_layouts:
         while sweep.has_pod_cgroups(files):
             sweep.remove_pod_cgroups(files)

@@ -35,7 +35,7 @@ def free_offset(layout: Layout, offsets: Iterable[int]) -> int:
     raise failure or LabError("every port offset is taken by clusters that are starting: try again")
 
 
-def give_back(offset: int) -> None:
+def release_offset(offset: int) -> None:
     """Release an offset. Offsets that were not reserved here are ignored."""
     if offset in _claimed:
         _claimed.pop(offset).close()

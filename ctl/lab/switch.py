@@ -20,7 +20,7 @@ Cut = tuple[str, str]
 def set_up(switch: Machine) -> None:
     """Create the bridge, and assign the switch's address to it."""
     address = IPv4Interface(f"{switch.address}/24")
-    with switch.network() as namespace, links.inside(namespace) as kernel:
+    with switch.network() as namespace, links.netlink_in(namespace) as kernel:
         kernel.request(
             links.set_link_up(links.LOOPBACK_INDEX), links.add_bridge(BRIDGE, MTU, _hardware_address(address, 2))
         )
@@ -29,7 +29,7 @@ def set_up(switch: Machine) -> None:
 
 def plug(switch: Machine, machine: Machine) -> None:
     """Connect a machine: ``eth0`` in the machine, and a port with its name on the switch."""
-    with switch.network() as switch_ns, machine.network() as machine_ns, links.inside(machine_ns) as kernel:
+    with switch.network() as switch_ns, machine.network() as machine_ns, links.netlink_in(machine_ns) as kernel:
         unplug(switch, machine.name)  # the kernel may still have the port of one that was killed
         _connect(switch_ns, machine_ns, f"to-{machine.name}", "eth0", IPv4Interface(f"{machine.address}/24"))
         kernel.request(links.set_link_up(links.LOOPBACK_INDEX), links.add_route(IPv4Address(switch.address)))
@@ -47,13 +47,13 @@ def plug_host(switch: Machine, device: str, address: str) -> None:
 
 def unplug(switch: Machine, name: str) -> None:
     """Disconnect a machine, if it is connected."""
-    with switch.network() as switch_ns, links.inside(switch_ns) as kernel, suppress(NetlinkError):
+    with switch.network() as switch_ns, links.netlink_in(switch_ns) as kernel, suppress(NetlinkError):
         kernel.request(links.delete_link(f"to-{name}"))
 
 
-def lose(switch: Machine, cuts: Collection[Cut]) -> None:
+def apply_cuts(switch: Machine, cuts: Collection[Cut]) -> None:
     """Silently drop all packets from the first to the second machine of each cut, and no others."""
-    with switch.network() as switch_ns, links.inside(switch_ns, NETLINK_NETFILTER) as kernel:
+    with switch.network() as switch_ns, links.netlink_in(switch_ns, NETLINK_NETFILTER) as kernel:
         kernel.request(*nft.transaction(rules(cuts)))
 
 
@@ -80,7 +80,7 @@ def rules(cuts: Collection[Cut]) -> list[Request]:
 
 def _connect(switch_ns: int, peer_ns: int, port: str, device: str, address: IPv4Interface) -> None:
     """Connect a port in the namespace ``switch_ns`` to a device in the namespace ``peer_ns``."""
-    with links.inside(switch_ns) as kernel, links.inside(peer_ns) as other:
+    with links.netlink_in(switch_ns) as kernel, links.netlink_in(peer_ns) as other:
         veth = links.add_veth(port, _index(kernel, BRIDGE), MTU, device, _hardware_address(address, 6), peer_ns)
         kernel.request(veth)
         kernel.request(links.set_link_up(port))

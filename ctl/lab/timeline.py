@@ -9,7 +9,7 @@ from knarr.stored import from_stored
 STARTED, KILLED = "MachineStarted", "MachineKilled"
 PAUSED, RESUMED = "MachinePaused", "MachineResumed"
 CUT, HEALED = "LinkCut", "LinkHealed"
-TROUBLES = frozenset({KILLED, PAUSED, CUT})
+WARNING_REASONS = frozenset({KILLED, PAUSED, CUT})
 
 
 @dataclass(frozen=True)

@@ -21,7 +21,7 @@ from typing import Any
 from control.api.times import format_seconds
 from ctl.connecting.context import Context
 from ctl.local.etcd import flags as etcd
-from ctl.local.machines.parcel import CAS, read_files
+from ctl.local.machines.parcel import CA_FILES, read_files
 from ctl.local.rootless.entry import as_root
 from ctl.local.state.contents import SCRATCH_PREFIX
 from ctl.local.state.errors import LabError, NotWritable
@@ -29,14 +29,14 @@ from ctl.local.state.layout import Layout
 from ctl.local.state.lock import exclusive
 from ctl.local.state.options import BACKUPS
 from ctl.local.state.pki import ensure_pki, write_private
-from ctl.local.state.settings import Settings, check, flag, meant_for, node_address, read_settings, write_settings
+from ctl.local.state.settings import Settings, check, flag, node_address, read_settings, settings_for, write_settings
 from ctl.parsing import cli
 from ctl.store.snapshot import partial_file, save_to
 from knarr.files import make_directory
 
 FORMAT = 1
 BACKUPS_KEPT = 10
-ABOUT, KEYS, STORE = "backup.json", "pki/", "store"
+METADATA, KEYS, STORE = "backup.json", "pki/", "store"
 
 
 @cli.command()
@@ -86,15 +86,15 @@ def _save_objects(layout: Layout, settings: Settings, file: Path, scratch: Path)
 
 
 def _pack(file: Path, layout: Layout, settings: Settings, snapshot: Path) -> None:
-    saved = meant_for(BACKUPS, asdict(settings))
+    saved = settings_for(BACKUPS, asdict(settings))
     metadata = {
         "format": FORMAT,
         "version": version("knarr"),
         "made": format_seconds(int(time.time())),
         "settings": saved,
     }
-    parts = {ABOUT: json.dumps(metadata, indent=2).encode()}
-    parts |= {KEYS + name: content for name, content in read_files(layout, CAS).items()}
+    parts = {METADATA: json.dumps(metadata, indent=2).encode()}
+    parts |= {KEYS + name: content for name, content in read_files(layout, CA_FILES).items()}
     with os.fdopen(os.open(file, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "wb") as target:
         with tarfile.open(fileobj=target, mode="w") as archive:
             for name, content in parts.items():
@@ -120,7 +120,7 @@ def restore(
     This host replaces the one that created FILE. The other hosts must join again. With --store-endpoints, the objects
     are written to an etcd cluster, regardless of where they were stored before.
     """
-    files = etcd.taken_out(requested)
+    files = etcd.pop_tls_files(requested)
     layout = context.layout
     with exclusive(layout):
         if layout.settings.exists():
@@ -146,7 +146,7 @@ def unpack(file: Path, scratch: Path) -> dict[str, Any]:
     try:
         with tarfile.open(file, "r:") as archive:
             archive.extractall(scratch, filter="data")
-        metadata: dict[str, Any] = json.loads((scratch / ABOUT).read_text())
+        metadata: dict[str, Any] = json.loads((scratch / METADATA).read_text())
         format_number = int(metadata["format"])
     except FileNotFoundError as err:
         if not file.exists():
@@ -171,7 +171,7 @@ def unpack(file: Path, scratch: Path) -> dict[str, Any]:
 def settings_of(metadata: Mapping[str, Any], node_ip: str, port_offset: int) -> Settings:
     """The settings of the restored cluster on this host. Pure. Raises LabError."""
     try:
-        saved = meant_for(BACKUPS, metadata["settings"])
+        saved = settings_for(BACKUPS, metadata["settings"])
         settings = Settings(**saved, node_ip=node_ip, port_offset=port_offset, restored=True, members="-")
         return check(replace(settings, members=f"{settings.node_name}={settings.store_peer}"))
     except (KeyError, TypeError, AttributeError) as err:
@@ -190,7 +190,7 @@ def _populate_state_dir(layout: Layout, settings: Settings, scratch: Path, files
         if settings.store:
             _fill_etcd(layout, settings, scratch, files)
         else:
-            begin_store(scratch / STORE, layout.state_dir / "store", settings)
+            initialize_store(scratch / STORE, layout.state_dir / "store", settings)
         write_settings(layout, settings)
     except StorageError as err:
         raise LabError(f"the backup's copy of the store cannot be used: {err}") from err
@@ -198,7 +198,7 @@ def _populate_state_dir(layout: Layout, settings: Settings, scratch: Path, files
         raise NotWritable(layout.state_dir, err) from err
 
 
-def begin_store(snapshot: Path, data_dir: Path, settings: Settings) -> None:
+def initialize_store(snapshot: Path, data_dir: Path, settings: Settings) -> None:
     """Create the files of a store whose only member is on this host. Raises StorageError, OSError."""
     from raftstore.config import Config
     from raftstore.snapshot import restore as begin
@@ -219,7 +219,7 @@ def _fill_etcd(layout: Layout, settings: Settings, scratch: Path, files: etcd.Fi
     from ctl.local.etcd.mark import check as check_etcd
     from raftstore.snapshot import pairs
 
-    etcd.place(layout.pki, settings, files)
+    etcd.install_tls_files(layout.pki, settings, files)
     check_etcd(layout, settings, is_new=True)
     (scratch / "database").mkdir()
     objects = [(pair.key, pair.value) for pair in pairs(scratch / STORE, scratch / "database") if is_copied(pair)]

@@ -11,7 +11,7 @@ from ctl.errors import CtlError
 from ctl.local import kubectl
 from ctl.local.rootless.entry import as_root
 from ctl.local.running import boot, docker, filters, processes, supervision, sweep
-from ctl.local.running.converge import STOP_GRACE_S, Say, converge
+from ctl.local.running.converge import STOP_GRACE_S, Reporter, converge
 from ctl.local.running.engine import ensure_engine
 from ctl.local.running.ports import TEARDOWN_DEADLINE_S, check_network
 from ctl.local.state import contents
@@ -28,7 +28,7 @@ from ctl.trees import remove_tree
 STOP_ORDER = ("hollow", "controllers", "scheduler", "proxy", "apiserver", "store", "registry")
 """The kubelets stop before these, so that they do not restart pods; the runtimes stop last, because they remove the
 pods."""
-FORGET_HOLLOW_S = 120.0
+DELETE_HOLLOW_TIMEOUT_S = 120.0
 GRACE_S_MAX = 300
 """The longest grace period of a container, even if it requests an unlimited one (``--stop-timeout -1``)."""
 
@@ -53,7 +53,7 @@ def down(context: Context, purge: bool) -> None:
         supervision.interrupt(layout)
         with exclusive(layout):
             stopped = bring_down(layout, cli.echo, keep=not purge)
-    for warning in kubectl.take_back(layout, is_purged=purge):
+    for warning in kubectl.release_context(layout, is_purged=purge):
         cli.echo(f"warning: {warning}", err=True)
     if purge and layout.state_dir.exists():
         etcd_note = _objects_in_etcd(layout)
@@ -99,9 +99,9 @@ def _objects_in_etcd(layout: Layout) -> str:
     """The note about objects in an external etcd cluster, which knarr never removes."""
     if not layout.settings.exists() or not (settings := read_settings(layout)).store:
         return ""
-    from ctl.local.etcd.mark import removal
+    from ctl.local.etcd.mark import removal_command
 
-    return f"its objects remain in etcd: '{removal(settings)}' removes them"
+    return f"its objects remain in etcd: '{removal_command(settings)}' removes them"
 
 
 @dataclass(frozen=True)
@@ -110,7 +110,7 @@ class _Running:
     process: processes.Process
 
 
-def bring_down(layout: Layout, report: Say, keep: bool = True) -> bool:
+def bring_down(layout: Layout, report: Reporter, keep: bool = True) -> bool:
     """Stop the cluster of ``layout``. ``keep``: stop the containers of ``ctl container``, but do not remove them as
     pods are. Returns whether there was anything to stop. Raises Leftovers, NetworkTaken, LabError."""
     settings = read_settings(layout)
@@ -145,14 +145,14 @@ def _sweep(layout: Layout, settings: Settings) -> None:
         raise Leftovers(left)
 
 
-async def _stop_all(layout: Layout, settings: Settings, running: list[_Running], report: Say, keep: bool) -> None:
+async def _stop_all(layout: Layout, settings: Settings, running: list[_Running], report: Reporter, keep: bool) -> None:
     by_name = {entry.component.name: entry for entry in running}
     all_nodes = nodes(settings)
     for name in (*(node.kubelet for node in all_nodes), *STOP_ORDER):
         if name in by_name:
             await _stop(by_name[name], report)
         if name == "hollow" and settings.hollow and "apiserver" in by_name:
-            await forget_hollow(layout, settings)
+            await delete_hollow_nodes(layout, settings)
     if settings.runtime and layout.foreign_socket.is_symlink():
         from ctl.local.running.foreign import remove_pods
 
@@ -166,18 +166,18 @@ async def _stop_all(layout: Layout, settings: Settings, running: list[_Running],
         await _teardown(layout, node_runtime, report)
 
 
-async def _stop(running: _Running, report: Say) -> None:
+async def _stop(running: _Running, report: Reporter) -> None:
     drained = await processes.stop(running.process, STOP_GRACE_S)
     report(f"stopped {running.component.name}" + ("" if drained else " (killed because it did not exit in time)"))
 
 
-async def _remove_pods(layout: Layout, files: Layout, node_runtime: Component, report: Say, keep: bool) -> None:
+async def _remove_pods(layout: Layout, files: Layout, node_runtime: Component, report: Reporter, keep: bool) -> None:
     """Stop and remove every pod sandbox of a node. ``keep``: only stop those of ``ctl container``. If the runtime was
     killed, start it once more for this."""
     if not (files.run / "cri").exists():
         return
     await converge(layout, [node_runtime], lambda line: None)
-    from cri_runtime.pod.extensions import is_started_again
+    from cri_runtime.pod.extensions import is_restartable
     from knarr.rpc.serving import open_channel
     from protos.cri import runtime_pb2 as cri
     from protos.cri import runtime_pb2_grpc
@@ -185,7 +185,7 @@ async def _remove_pods(layout: Layout, files: Layout, node_runtime: Component, r
     async with open_channel(files.runtime_endpoint) as channel:
         stub = runtime_pb2_grpc.RuntimeServiceStub(channel)
         sandboxes = (await stub.ListPodSandbox(cri.ListPodSandboxRequest())).items
-        if containers := [sandbox for sandbox in sandboxes if is_started_again(sandbox)]:
+        if containers := [sandbox for sandbox in sandboxes if is_restartable(sandbox)]:
             await asyncio.to_thread(_stop_containers, files, report, keep)
             sandboxes = [sandbox for sandbox in sandboxes if not (keep and sandbox in containers)]
         async with asyncio.TaskGroup() as tasks:
@@ -195,7 +195,7 @@ async def _remove_pods(layout: Layout, files: Layout, node_runtime: Component, r
         report(f"removed {len(sandboxes)} pod{'s' if len(sandboxes) > 1 else ''}")
 
 
-def _stop_containers(files: Layout, report: Say, keep: bool) -> None:
+def _stop_containers(files: Layout, report: Reporter, keep: bool) -> None:
     """Have the engine stop its containers, immediately unless they are kept. If it fails, the teardown kills them."""
     try:
         engine = Client(str(ensure_engine(files, files.runtime_endpoint)))
@@ -215,7 +215,7 @@ async def _remove_sandbox(stub: object, sandbox_id: str) -> None:
     await stub.RemovePodSandbox(cri.RemovePodSandboxRequest(**request), timeout=TEARDOWN_DEADLINE_S)  # type: ignore[attr-defined]
 
 
-async def _teardown(layout: Layout, node_runtime: Component, report: Say) -> None:
+async def _teardown(layout: Layout, node_runtime: Component, report: Reporter) -> None:
     """Run the runtime's own clean-up after its pods are gone: bridge, packet filter, cgroups, mounts."""
     argv = [*node_runtime.argv, "--teardown"]
     with layout.log(node_runtime.name).open("ab") as log:
@@ -263,7 +263,7 @@ def purge_state(layout: Layout) -> list[str]:
     return others
 
 
-async def forget_hollow(layout: Layout, settings: Settings) -> None:
+async def delete_hollow_nodes(layout: Layout, settings: Settings) -> None:
     """Delete the objects of all hollow nodes. If the API server is down they remain, and later count as lost."""
     from control.api.nodes import HOLLOW
     from control.client import Client as ClusterClient
@@ -272,7 +272,7 @@ async def forget_hollow(layout: Layout, settings: Settings) -> None:
 
     try:
         async with ClusterClient(
-            settings.address("apiserver"), tls=layout.admin_tls(), timeout_s=FORGET_HOLLOW_S
+            settings.address("apiserver"), tls=layout.admin_tls(), timeout_s=DELETE_HOLLOW_TIMEOUT_S
         ) as client:
             await client.delete_collection(core.Node, label_selector=HOLLOW)
     except (errors.ApiError, OSError):

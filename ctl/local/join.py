@@ -13,14 +13,14 @@ from ctl.connecting.context import Context
 from ctl.local import kubectl
 from ctl.local.down import bring_down, purge_state
 from ctl.local.machines import controlplane, discovery, kubeadm
-from ctl.local.machines.discovery import Discovered, Refused
+from ctl.local.machines.discovery import DiscoveredCluster, Refused
 from ctl.local.machines.invitation import SETTINGS, SETTINGS_NAMESPACE, read_shared
 from ctl.local.rootless.entry import as_root
 from ctl.local.running import foreign, supervision
-from ctl.local.running.filters import warned_of
-from ctl.local.running.ports import check_room
+from ctl.local.running.filters import firewall_warnings
+from ctl.local.running.ports import check_available
 from ctl.local.running.servers import peer_of
-from ctl.local.state.addresses import card_of, reachable, source_for
+from ctl.local.state.addresses import interface_of, reachable, source_for
 from ctl.local.state.components import SERVING, components
 from ctl.local.state.errors import LabError, NotWritable
 from ctl.local.state.layout import Layout
@@ -94,16 +94,16 @@ def join(
     name = node_name or node_name_of(os.uname().nodename)
     cluster = discovery.find(address, parsed, ca_hash)
     local = Settings(node_name=name, node_ip=node_ip or _address_for(cluster.api.host), port_offset=port_offset)
-    local = replace(local, card=card_of(local.node_ip))
-    published: kubeadm.Published | None = None
-    if shared := _shared(cluster, local):
+    local = replace(local, card=interface_of(local.node_ip))
+    published: kubeadm.KubeadmConfig | None = None
+    if shared := _fetch_shared_settings(cluster, local):
         settings = check(shared)
     else:
-        published = kubeadm.ask(cluster.api)
+        published = kubeadm.fetch_config(cluster.api)
         settings = check(kubeadm.settings_of(local, cluster.server, published))
     if control_plane and published:
         raise LabError("this host can join a cluster that does not run knarr only as a node: omit --control-plane")
-    if runtime := foreign.chosen(layout, context.runtime_flag):
+    if runtime := foreign.choose_runtime(layout, context.runtime_flag):
         foreign.check(runtime)
         settings = replace(settings, runtime=runtime)
     bundle = controlplane.fetch(cluster, parsed, certificate_key) if control_plane else None
@@ -112,21 +112,21 @@ def join(
     if bundle is not None:
         settings = controlplane.settings_of(settings, bundle)
     supervision.interrupt(layout)
-    with warned_of(layout), exclusive(layout):
+    with firewall_warnings(layout), exclusive(layout):
         _check_name_is_free(cluster, settings)
         if before:
             _reset_membership(layout)
-        check_room(components(layout, settings))
+        check_available(components(layout, settings))
         write_settings(layout, settings)  # first, because the rollback reads them to find what to remove
         try:
             if bundle is None:
                 _get_certificates(layout, settings, cluster, published)
             else:
-                controlplane.enter(layout, settings, bundle)
+                controlplane.add_member(layout, settings, bundle)
             bring_up(layout, settings, cli.echo)
         except BaseException:
             if bundle is not None:
-                controlplane.withdraw(layout, settings)
+                controlplane.roll_back_join(layout, settings)
             with suppress(LabError, OSError):
                 bring_down(layout, lambda line: None, keep=bool(before))
             if not before:
@@ -134,10 +134,10 @@ def join(
             raise
     cli.echo(f"joined in {time.monotonic() - started:.1f} s; node {name} is Ready")
     if bundle is not None:
-        for line in kubectl.tell(layout, settings, kubeconfig, keep_context):
+        for line in kubectl.add_cluster(layout, settings, kubeconfig, keep_context):
             cli.echo(line)
-        cli.echo(controlplane.advice(layout, settings))
-    for line in kubeadm.advice(published) if published else ():
+        cli.echo(controlplane.describe_fault_tolerance(layout, settings))
+    for line in kubeadm.next_steps(published) if published else ():
         cli.echo(line)
 
 
@@ -184,7 +184,7 @@ def _reset_membership(layout: Layout) -> None:
         raise NotWritable(layout.state_dir, err) from err
 
 
-def _shared(cluster: Discovered, local: Settings) -> Settings | None:
+def _fetch_shared_settings(cluster: DiscoveredCluster, local: Settings) -> Settings | None:
     """``local`` with the cluster's shared settings. None if it is not a knarr cluster. Raises LabError."""
     path = f"/api/v1/namespaces/{SETTINGS_NAMESPACE}/configmaps/{SETTINGS}"
     try:
@@ -197,7 +197,7 @@ def _shared(cluster: Discovered, local: Settings) -> Settings | None:
         raise LabError(f"the cluster's settings cannot be read: does it run another version of knarr? ({err})") from err
 
 
-def _check_name_is_free(cluster: Discovered, settings: Settings) -> None:
+def _check_name_is_free(cluster: DiscoveredCluster, settings: Settings) -> None:
     """Raise LabError if the cluster has a node of this name."""
     try:
         cluster.api.call("GET", f"/api/v1/nodes/{settings.node_name}")
@@ -213,11 +213,11 @@ def _check_name_is_free(cluster: Discovered, settings: Settings) -> None:
 
 
 def _get_certificates(
-    layout: Layout, settings: Settings, cluster: Discovered, published: kubeadm.Published | None
+    layout: Layout, settings: Settings, cluster: DiscoveredCluster, published: kubeadm.KubeadmConfig | None
 ) -> None:
     """Get the certificates of this node. Raises LabError, NotWritable."""
     node = nodes(settings)[0]
-    keys = {node.kubelet: nodecertificates.make_key(), SERVING: nodecertificates.make_key()}
+    keys = {node.kubelet: nodecertificates.generate_key(), SERVING: nodecertificates.generate_key()}
     client_certificate = discovery.certificate(cluster.api, nodecertificates.CLIENT, keys[node.kubelet], node.name)
     try:
         layout.pki.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -230,7 +230,7 @@ def _get_certificates(
         api = discovery.ClusterApi(cluster.api.host, cluster.api.port, tls)
         if published is not None:
             if settings.proxy:
-                kubeadm.check_rights(api)
+                kubeadm.check_permissions(api)
             served = kubeadm.serving_certificate(settings, keys[SERVING], published)
             _write_pair(layout, SERVING, keys[SERVING], served)
             _write(layout, "ca.crt", cluster.ca + served)  # commands on this host verify the kubelet's certificate

@@ -18,7 +18,7 @@ from pathlib import Path
 from control.client.config import read_config
 from control.client.kubeconfig import EXTENSION, SECTIONS, entries, extension, mark_of, merge
 from ctl.connecting.context import KUBECONFIG_VARIABLE
-from ctl.connecting.contexts import named_files
+from ctl.connecting.contexts import kubeconfig_env_files
 from ctl.connecting.kubeconfig import Config, change, put
 from ctl.errors import CtlError
 from ctl.local.state.layout import Layout
@@ -81,14 +81,14 @@ def free_name(names: Sequence[str], *configs: Config) -> str:
     return next(name for name in chain(names, (f"{names[-1]}-{number}" for number in count(2))) if name not in taken)
 
 
-def is_of(entry: Config, state_dir: str) -> bool:
+def belongs_to(entry: Config, state_dir: str) -> bool:
     """Whether a cluster, user or context was added for the cluster in ``state_dir``."""
     return mark_of(entry).get("state-dir") == state_dir
 
 
 def own_name(config: Config, section: str, state_dir: str, user: str | None = None) -> str:
     """The name of the cluster's entry for one of its users, by default the admin; empty if there is none."""
-    own = ((name, entry) for name, entry in entries(config, section).items() if is_of(entry, state_dir))
+    own = ((name, entry) for name, entry in entries(config, section).items() if belongs_to(entry, state_dir))
     return next((name for name, entry in own if mark_of(entry).get("user") == user), "")
 
 
@@ -111,7 +111,7 @@ def add(config: Config, others: Config, layout: Layout, new_entries: dict[str, C
         config.setdefault(key, value)
     if is_current or not (current or others.get("current-context")):
         config["current-context"] = names["contexts"]
-        was_own = is_of(entries(config, "contexts").get(current, {}), state_dir)
+        was_own = belongs_to(entries(config, "contexts").get(current, {}), state_dir)
         if before := mark_of(old).get("before") if was_own else current:
             context = _with_extension(context, before=before)
     for section, entry in {**new_entries, "contexts": context}.items():
@@ -127,10 +127,12 @@ def _with_extension(entry: Config, **fields: str) -> Config:
 def unset(config: Config, others: Config, state_dir: str) -> str:
     """If the current context is one of the cluster's, go back to the one before it. Returns that one's name, or ""."""
     contexts = entries(others, "contexts") | entries(config, "contexts")
-    if not is_of(contexts.get(str(config.get("current-context") or ""), {}), state_dir):
+    if not belongs_to(contexts.get(str(config.get("current-context") or ""), {}), state_dir):
         return ""
     before = mark_of(contexts.get(own_name(config, "contexts", state_dir), {})).get("before")
-    config["current-context"] = str(before) if before in contexts and not is_of(contexts[before], state_dir) else ""
+    config["current-context"] = (
+        str(before) if before in contexts and not belongs_to(contexts[before], state_dir) else ""
+    )
     return str(config["current-context"])
 
 
@@ -138,13 +140,13 @@ def remove(config: Config, state_dir: str) -> None:
     """Remove all entries of the cluster."""
     for section, member in SECTIONS.items():
         if config.get(section):
-            config[section] = [entry for entry in config[section] if not is_of(entry.get(member) or {}, state_dir)]
+            config[section] = [entry for entry in config[section] if not belongs_to(entry.get(member) or {}, state_dir)]
 
 
 # --- the files -----------------------------------------------------------------------------------------------------
 
 
-def tell(
+def add_cluster(
     layout: Layout, settings: Settings, kubeconfig: bool | None, keep_context: bool | None, is_new: bool = True
 ) -> Iterator[str]:
     """Add the running cluster of ``layout`` to kubectl's config; yields messages for the user.
@@ -157,11 +159,11 @@ def tell(
     record = replace(record, is_told=record.is_told if kubeconfig is None else kubeconfig)
     record = replace(record, is_current=record.is_current if keep_context is None else not keep_context)
     if settings.rest and record.is_told:
-        file = _file()
+        file = _caller_file()
         messages: list[str] = []
 
         def edit(config: Config) -> None:
-            others = _others(file)
+            others = _merge_other_files(file)
             before = str(config.get("current-context") or others["current-context"])
             context_name = add(config, others, layout, new_entries, record.is_current and layout.is_default)
             messages.append(
@@ -197,7 +199,7 @@ def _kubeconfig_flag(layout: Layout) -> str:
     return f"--kubeconfig={layout.kubeconfig}"
 
 
-def take_back(layout: Layout, is_purged: bool) -> Iterator[str]:
+def release_context(layout: Layout, is_purged: bool) -> Iterator[str]:
     """Switch away from the cluster's context where it is the current one; if ``is_purged``, remove all its entries.
     Yields warnings, and prints which context is current again."""
     state_dir = str(layout.state_dir.absolute())
@@ -239,7 +241,7 @@ def update_certificates(layout: Layout) -> Iterator[str]:
     def update(config: Config) -> bool:
         is_changed = False
         for section in ("clusters", "users"):
-            for entry in (entry for entry in entries(config, section).values() if is_of(entry, state_dir)):
+            for entry in (entry for entry in entries(config, section).values() if belongs_to(entry, state_dir)):
                 user = mark_of(entry).get("user")
                 tls = layout.tls(f"user-{user}") if user else layout.admin_tls()
                 for key, path in zip(EMBEDDED, (tls.ca, tls.cert, tls.key), strict=True):
@@ -269,7 +271,7 @@ def _change_all(layout: Layout, edit: Callable[[Config, Config], str], otherwise
         try:
             with _as_user(file.uid):
                 if Path(file.path).exists():
-                    others = _others(file)
+                    others = _merge_other_files(file)
                     change(Path(file.path), lambda config: messages.append(edit(config, others)))  # noqa: B023
         except (CtlError, OSError) as err:
             yield f"kubectl's config {file.path} {otherwise}: {err}"
@@ -278,10 +280,10 @@ def _change_all(layout: Layout, edit: Callable[[Config, Config], str], otherwise
                 cli.echo(message)
 
 
-def _others(file: File) -> Config:
+def _merge_other_files(file: File) -> Config:
     """The other files of $KUBECONFIG, merged. kubectl itself reports those that cannot be read."""
     configs = []
-    for path in named_files():
+    for path in kubeconfig_env_files():
         if path.absolute() != Path(file.path):
             with suppress(OSError, ValueError):
                 configs.append((path, read_config(path)))
@@ -300,7 +302,7 @@ def _build_entries(layout: Layout, settings: Settings, tls: TLS) -> dict[str, Co
     }
 
 
-def _file() -> File:
+def _caller_file() -> File:
     """The file that kubectl would change for the user who called ctl."""
     uid = os.geteuid()
     home = os.environ.get("HOME") or "/"
@@ -313,7 +315,7 @@ def _file() -> File:
 def default_file(home: str) -> Path:
     """The file that kubectl changes: the first in $KUBECONFIG that exists, else the last one there, else
     ~/.kube/config."""
-    named = [path.absolute() for path in named_files()]
+    named = [path.absolute() for path in kubeconfig_env_files()]
     return next((path for path in named if path.exists()), named[-1] if named else Path(home, ".kube/config"))
 
 
@@ -340,15 +342,15 @@ def _as_user(uid: int) -> Iterator[None]:
 
 def _read(layout: Layout) -> Record:
     try:
-        record = json.loads(_record(layout).read_text())
+        record = json.loads(_record_path(layout).read_text())
         return from_stored(Record, {**record, "files": tuple(from_stored(File, file) for file in record["files"])})
     except (OSError, ValueError, TypeError, KeyError):
         return Record()
 
 
 def _write(layout: Layout, record: Record) -> None:
-    replace_file(_record(layout), json.dumps(asdict(record), indent=2) + "\n")
+    replace_file(_record_path(layout), json.dumps(asdict(record), indent=2) + "\n")
 
 
-def _record(layout: Layout) -> Path:
+def _record_path(layout: Layout) -> Path:
     return layout.state_dir / "kubectl.json"

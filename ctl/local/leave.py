@@ -7,7 +7,7 @@ from contextlib import contextmanager, suppress
 
 from control.api import claims
 from control.api.kinds import by_message
-from control.api.nodes import LEFT, administered_taints, machine_of
+from control.api.nodes import LEFT, admin_taints, host_address
 from control.client import Client, errors
 from ctl.connecting.context import Context
 from ctl.local import kubectl
@@ -25,13 +25,13 @@ from ctl.local.state.nodes import Node, nodes
 from ctl.local.state.settings import Settings, read_settings
 from ctl.parsing import cli
 from ctl.verbs.delete import wait_until_gone
-from ctl.verbs.drain import empty
+from ctl.verbs.drain import force_drain
 from ctl.verbs.targets import Target
 from protos.k8s import core_v1_pb2 as core
 
 DELETION_S = 25.0
 """How long a leaving host waits for the controller to delete its node, in seconds."""
-NAMES_S = 10.0
+CLAIM_LOOKUP_S = 10.0
 """The timeout for looking up the names of claims."""
 
 
@@ -61,10 +61,10 @@ def leave(context: Context, force: bool, delete_volumes: bool = False) -> None:
     with _ignore_errors_if(force), waiting_for("this host's pods to terminate, and the cluster to remove its node"):
         is_deleted = asyncio.run(_drain_and_delete(context, settings))
         if is_member:
-            controlplane.depart(layout, settings, settings.node_name)
+            controlplane.remove_member(layout, settings, settings.node_name)
     with exclusive(layout):
         bring_down(layout, cli.echo, keep=False)
-        for warning in kubectl.take_back(layout, is_purged=True):
+        for warning in kubectl.release_context(layout, is_purged=True):
             cli.echo(f"warning: {warning}", err=True)
         purge_state(layout)
     cli.echo(f"left the cluster; removed all files of node {settings.node_name}")
@@ -110,7 +110,7 @@ async def _volumes(context: Context, settings: Settings) -> dict[str, str]:
 async def _claims(context: Context, node: str) -> dict[str, str]:
     """The claims that have local volumes on a node, by volume path. Empty if the cluster does not respond."""
     try:
-        async with asyncio.timeout(NAMES_S), context.client() as client:
+        async with asyncio.timeout(CLAIM_LOOKUP_S), context.client() as client:
             volumes = (await client.list(core.PersistentVolume, field_selector=f"{claims.NODE_FIELD}={node}")).items
     except (errors.ApiError, TimeoutError):
         return {}
@@ -130,8 +130,8 @@ async def _drain_and_delete(context: Context, settings: Settings) -> bool:
     async with context.client() as client:
         for node in nodes(settings):
             with suppress(errors.NotFound):
-                if machine_of(await client.get(core.Node, node.name)) in ("", *settings.addresses):
-                    await empty(client, node.name)
+                if host_address(await client.get(core.Node, node.name)) in ("", *settings.addresses):
+                    await force_drain(client, node.name)
                     await _stop_kubelet(context.layout, settings, node)
                     is_deleted &= not settings.is_guest and await _delete_node(client, node.name)
     return is_deleted
@@ -143,7 +143,7 @@ async def _delete_node(client: Client, name: str) -> bool:
         await client.delete(core.Node, name)
         return True
     node = await client.patch(core.Node, name, {"metadata": {"annotations": {LEFT: "true"}}})
-    if administered_taints(node):
+    if admin_taints(node):
         return False
     try:
         await wait_until_gone(

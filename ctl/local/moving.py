@@ -15,25 +15,25 @@ from typing import Any
 from control.api import apiservers
 from control.api.errors import ApiError, NotFound
 from control.api.meta import condition_is
-from control.api.nodes import machine_of
+from control.api.nodes import host_address
 from ctl.local.machines.members import IF_MOVED
 from ctl.local.running import processes, supervision
-from ctl.local.running.converge import Say, missing
+from ctl.local.running.converge import Reporter, missing
 from ctl.local.running.servers import api_servers, client_of, kubelet_of, other_nodes
 from ctl.local.state import addresses
 from ctl.local.state.components import components
 from ctl.local.state.errors import LabError
 from ctl.local.state.layout import Layout
-from ctl.local.state.settings import Settings, read_settings, settle
+from ctl.local.state.settings import Settings, read_settings, resolve_settings
 from knarr.files import replace_file
 
-ANSWER_S = 10.0
+TIMEOUT_S = 10.0
 """How long a node may take to respond."""
 GRACE_S = 2.0
 """How long a component may take to exit. Its connections from the old address would never drain."""
 
 
-def make_way(layout: Layout, settings: Settings, report: Say) -> None:
+def stop_outdated_components(layout: Layout, settings: Settings, report: Reporter) -> None:
     """Stop the components that run with another address or range than ``settings`` have.
 
     Raises LabError before it stops any, if the host has no address or other settings also differ.
@@ -54,7 +54,7 @@ def make_way(layout: Layout, settings: Settings, report: Say) -> None:
         report(f"this host's address changed from {stored.node_ip} to {settings.node_ip}")
     running = [(component, process) for component in before if (process := processes.find(component, layout))]
     if supervision.running(layout):  # otherwise it would restart them with the old settings
-        supervision.keep(layout, stored, [component for component, _ in running if component.name not in changed])
+        supervision.supervise(layout, stored, [component for component, _ in running if component.name not in changed])
         supervision.expect(layout, stored, is_due=True)  # it starts them again if this command does not
     asyncio.run(_stop([process for component, process in running if component.name in changed]))
 
@@ -63,12 +63,12 @@ async def _stop(running: Iterable[processes.Process]) -> None:
     await asyncio.gather(*(processes.stop(process, GRACE_S) for process in running))
 
 
-def check_place(layout: Layout, settings: Settings, report: Say) -> None:
+def check_own_node(layout: Layout, settings: Settings, report: Reporter) -> None:
     """Before a joined host starts, check the state of its node. Raises LabError if another host has taken it over."""
     from protos.k8s.core_v1_pb2 import Node
 
     async def own_node() -> Node:
-        async with client_of(layout, settings, timeout_s=ANSWER_S) as client:
+        async with client_of(layout, settings, timeout_s=TIMEOUT_S) as client:
             return await client.get(Node, settings.node_name)
 
     if not addresses.reachable(servers := api_servers(layout, settings)):
@@ -82,9 +82,9 @@ def check_place(layout: Layout, settings: Settings, report: Say) -> None:
         return
     except ApiError:
         return
-    if machine_of(node) not in ("", *settings.addresses) and condition_is(node.status.conditions, "Ready"):
+    if host_address(node) not in ("", *settings.addresses) and condition_is(node.status.conditions, "Ready"):
         raise LabError(
-            f"the host at {machine_of(node)} has replaced this one as node {settings.node_name}: run what "
+            f"the host at {host_address(node)} has replaced this one as node {settings.node_name}: run what "
             "'ctl token create' prints, with --again and another --node-name; 'ctl leave' removes the files here"
         )
 
@@ -99,7 +99,7 @@ def add_control_plane(layout: Layout, host: str) -> None:
     replace_file(layout.servers, "".join(f"{server}\n" for server in servers), shared=True)
 
 
-async def tell_nodes(layout: Layout, settings: Settings) -> list[str]:
+async def notify_nodes(layout: Layout, settings: Settings) -> list[str]:
     """Notify the kubelets of all other hosts that this control plane has moved, since they may know no other.
 
     Returns the nodes that did not respond. Raises ApiError.
@@ -118,7 +118,7 @@ async def tell_nodes(layout: Layout, settings: Settings) -> list[str]:
     async def notify(node: Any) -> bool:
         try:
             async with open_channel(kubelet_of(node), layout.admin_tls()) as channel:
-                await NodeStub(channel).Moved(request, timeout=ANSWER_S)
+                await NodeStub(channel).Moved(request, timeout=TIMEOUT_S)
         except grpc.aio.AioRpcError:
             return False
         return True
@@ -128,10 +128,10 @@ async def tell_nodes(layout: Layout, settings: Settings) -> list[str]:
     return [node.metadata.name for node, has_responded in zip(others, results, strict=True) if not has_responded]
 
 
-def lan_objection(layout: Layout, settings: Settings) -> str:
+def lan_range_error(layout: Layout, settings: Settings) -> str:
     """Why services of type LoadBalancer cannot have the addresses of ``settings.lan``; empty if they can."""
     if settings.joined:
-        is_shared = settings.lan == settle(layout).lan
+        is_shared = settings.lan == resolve_settings(layout).lan
         return "" if is_shared else "--load-balancer-range is for the whole cluster: set it on a control plane"
     if not settings.lan:
         return ""
@@ -139,11 +139,11 @@ def lan_objection(layout: Layout, settings: Settings) -> str:
     for host in {server.rpartition(":")[0] for server in api_servers(layout, settings)} - {settings.node_ip}:
         with suppress(ValueError):  # an IPv6 address
             taken[IPv4Address(host)] = "a control plane"
-    reason = addresses.objection(IPv4Network(settings.lan), addresses.cards(), taken)
+    reason = addresses.range_error(IPv4Network(settings.lan), addresses.interfaces(), taken)
     return reason and f"--load-balancer-range {settings.lan} {reason}"
 
 
-async def share_lan(layout: Layout, settings: Settings) -> None:
+async def publish_lan_range(layout: Layout, settings: Settings) -> None:
     """Publish the range for load balancers, which the cluster's other hosts then apply. Raises ApiError."""
     from protos.k8s.core_v1_pb2 import ConfigMap
 

@@ -10,10 +10,10 @@ from control.api import errors, jointokens
 from control.api.nodes import CONTROL_PLANE, HOLLOW
 from ctl.connecting.context import Context
 from ctl.local import kubectl
-from ctl.local.backup import begin_store
+from ctl.local.backup import initialize_store
 from ctl.local.down import bring_down
 from ctl.local.machines import controlplane, members
-from ctl.local.machines.parcel import CAS
+from ctl.local.machines.parcel import CA_FILES
 from ctl.local.rootless.entry import as_root
 from ctl.local.running import supervision
 from ctl.local.running.servers import client_of
@@ -22,7 +22,7 @@ from ctl.local.state.errors import LabError, NotWritable
 from ctl.local.state.layout import Layout
 from ctl.local.state.lock import exclusive
 from ctl.local.state.nodes import nodes
-from ctl.local.state.settings import Settings, read_settings, settle, write_settings
+from ctl.local.state.settings import Settings, read_settings, resolve_settings, write_settings
 from ctl.local.up import bring_up
 from ctl.parsing import cli
 from ctl.trees import set_aside
@@ -56,10 +56,10 @@ def recover(context: Context, new_keys: bool) -> None:
         if not new_keys:
             _check_recovery_needed(layout, read_settings(layout))
         bring_down(layout, cli.echo)
-        settings = settle(layout)
+        settings = resolve_settings(layout)
         try:
             if settings.has_members:
-                settings = _alone(layout, settings)
+                settings = _force_new_cluster(layout, settings)
             if new_keys:
                 _remove_keys(layout)
             layout.servers.unlink(missing_ok=True)
@@ -70,8 +70,8 @@ def recover(context: Context, new_keys: bool) -> None:
         bring_up(layout, settings, cli.echo)
         others = asyncio.run(_delete_other_nodes(layout, settings, new_keys))
         for name in others if settings.store and settings.members else ():
-            controlplane.depart(layout, settings, name)
-    for line in kubectl.tell(layout, settings, None, None):
+            controlplane.remove_member(layout, settings, name)
+    for line in kubectl.add_cluster(layout, settings, None, None):
         cli.echo(line)
     cli.echo(f"recovered{' with new keys' if new_keys else ''}: {settings.node_name} is the only control plane")
     if others:
@@ -95,7 +95,7 @@ def _check_recovery_needed(layout: Layout, settings: Settings) -> None:
         raise LabError("the store has a leader, so the cluster works: 'ctl delete node NAME' removes a lost host")
 
 
-def _alone(layout: Layout, settings: Settings) -> Settings:
+def _force_new_cluster(layout: Layout, settings: Settings) -> Settings:
     """Replace the stopped member by a single-member store with the same data. Raises StorageError, OSError."""
     own = f"{settings.node_name}={settings.store_peer}"
     changed = replace(settings, members=own, restored=settings.restored or not settings.began_here)
@@ -103,7 +103,7 @@ def _alone(layout: Layout, settings: Settings) -> Settings:
         snapshot, database, fresh = (Path(scratch, name) for name in ("snapshot", "database", "store"))
         database.mkdir()
         salvage(layout.state_dir / "store", snapshot, database)
-        begin_store(snapshot, fresh, changed)
+        initialize_store(snapshot, fresh, changed)
         set_aside(layout.state_dir / "store")
         fresh.rename(layout.state_dir / "store")
     write_settings(layout, changed)
@@ -112,7 +112,7 @@ def _alone(layout: Layout, settings: Settings) -> Settings:
 
 def _remove_keys(layout: Layout) -> None:
     """Remove the signing keys and users' certificates. The next start generates new keys and renews the rest."""
-    for path in (*(layout.pki / name for name in CAS), layout.signing_key, *layout.pki.glob("user-*")):
+    for path in (*(layout.pki / name for name in CA_FILES), layout.signing_key, *layout.pki.glob("user-*")):
         path.unlink(missing_ok=True)
     sync_directory(layout.pki)
 

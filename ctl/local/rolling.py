@@ -8,22 +8,22 @@ from contextlib import contextmanager
 from control.api.nodes import release_of
 from ctl.connecting.context import Context
 from ctl.local.machines.clusterlock import upgrade_lock
-from ctl.local.machines.order import obstacles
+from ctl.local.machines.order import upgrade_blockers
 from ctl.local.machines.overview import Machine
 from ctl.local.rootless.entry import as_root
 from ctl.local.running import processes, supervision
 from ctl.local.running.converge import prepare
-from ctl.local.running.filters import warned_of
-from ctl.local.running.upgrade import renew, superseded
+from ctl.local.running.filters import firewall_warnings
+from ctl.local.running.upgrade import find_superseded, restart_components
 from ctl.local.state import notes
 from ctl.local.state.components import Component, components
 from ctl.local.state.errors import LabError
 from ctl.local.state.layout import Layout
 from ctl.local.state.lock import exclusive
 from ctl.local.state.nodes import nodes
-from ctl.local.state.settings import Settings, read_settings, settle
+from ctl.local.state.settings import Settings, read_settings, resolve_settings
 from ctl.local.status import machines
-from ctl.local.up import boot_settled, bring_up
+from ctl.local.up import bring_up, configure_boot
 from ctl.parsing import cli
 from knarr import ours
 from knarr.release import release
@@ -50,24 +50,24 @@ def upgrade(context: Context, force: bool) -> None:
     may affect you are listed.
     """
     started, layout = time.monotonic(), context.layout
-    if stale := ours.stale():
+    if stale := ours.stale_code_error():
         raise LabError(stale)
     read_settings(layout)  # reports that there is no cluster
-    with warned_of(layout), exclusive(layout):
-        settings = settle(layout)
+    with firewall_warnings(layout), exclusive(layout):
+        settings = resolve_settings(layout)
         running = [component for component in components(layout, settings) if processes.find(component, layout)]
         if not running:
             raise LabError("no component is running here: 'ctl up' starts the cluster with the installed version")
         hosts: list[Machine] = []
-        with notes.reported(layout, cli.echo):
-            if not (old := superseded(layout, running)):
+        with notes.report_after(layout, cli.echo):
+            if not (old := find_superseded(layout, running)):
                 return cli.echo(f"nothing to do: all components run knarr {release()}")
             if {component.name for component in running} <= {node.runtime for node in nodes(settings)}:
                 _replace_runtimes(layout, settings, running, old)
             else:
                 hosts = _replace_cluster(layout, settings, running, old, force)
             cli.echo(f"upgraded to knarr {release()} in {time.monotonic() - started:.1f} s")
-    for sentence in what_is_left(settings, hosts):
+    for sentence in next_steps(settings, hosts):
         cli.echo(sentence)
     return None
 
@@ -78,7 +78,7 @@ def _replace_cluster(
     """Upgrade a host of a running cluster, when it is its turn. Returns all hosts of the cluster."""
     with upgrade_lock(layout, settings, force):
         hosts = _list_hosts(layout)
-        if not force and (reason := "; ".join(obstacles(release(), settings.node_name, hosts))):
+        if not force and (reason := "; ".join(upgrade_blockers(release(), settings.node_name, hosts))):
             raise LabError(f"this host cannot be upgraded now: {reason}. Use --force to upgrade anyway")
         try:
             with _new_supervisor(layout, settings, running):
@@ -95,8 +95,8 @@ def _replace_runtimes(
     prepare(layout, settings)
     try:
         with _new_supervisor(layout, settings, running):
-            asyncio.run(renew(layout, settings, old, cli.echo))
-            supervision.keep(layout, settings, running)
+            asyncio.run(restart_components(layout, settings, old, cli.echo))
+            supervision.supervise(layout, settings, running)
     except* LabError as group:
         raise LabError(f"{'; '.join(map(str, group.exceptions))}\n{_rollback_advice(settings, [])}") from group
 
@@ -113,10 +113,10 @@ def _list_hosts(layout: Layout) -> list[Machine]:
 @contextmanager
 def _new_supervisor(layout: Layout, settings: Settings, running: Sequence[Component]) -> Iterator[None]:
     """Replace the supervisor, for a block that replaces the components."""
-    with boot_settled(layout, None):
+    with configure_boot(layout, None):
         supervision.stop(layout)
         supervision.ensure(layout)
-        supervision.keep(layout, settings, running)
+        supervision.supervise(layout, settings, running)
         yield
 
 
@@ -129,7 +129,7 @@ def _rollback_advice(settings: Settings, hosts: Sequence[Machine]) -> str:
     )
 
 
-def what_is_left(settings: Settings, hosts: Sequence[Machine]) -> list[str]:
+def next_steps(settings: Settings, hosts: Sequence[Machine]) -> list[str]:
     """The next steps, if other hosts have an older version: the control planes first."""
     local_nodes = {node.name for node in nodes(settings)}  # with 'ctl up --nodes', one host has several
     left = [

@@ -16,10 +16,10 @@ from ctl.local.rootless.entry import inside
 from ctl.local.running import docker, gateway, supervision
 from ctl.local.running.boot import IS_USER_UNIT, read_environment
 from ctl.local.running.processes import identify
-from ctl.local.running.runtime import WHAT, ensure_runtime
+from ctl.local.running.runtime import ACTION, ensure_runtime
 from ctl.local.state.layout import Layout
 from ctl.local.state.lock import exclusive
-from ctl.local.state.settings import settle
+from ctl.local.state.settings import resolve_settings
 from ctl.local.up import bring_up
 
 
@@ -33,7 +33,7 @@ def start(layout: Layout) -> None:
         os.environ.setdefault(name, value)
     with exclusive(layout):
         if IS_USER_UNIT or (_is_supervisor_alive() and not supervision.history(layout)):
-            bring_up(layout, gateway.decide(layout, settle(layout), None)[0], print)
+            bring_up(layout, gateway.decide(layout, resolve_settings(layout), None)[0], print)
 
 
 def stop(layout: Layout) -> None:
@@ -48,7 +48,7 @@ def follow(layout: Layout) -> None:
     """Apply the host's new address, or the cluster's new range for load balancers."""
     with exclusive(layout):
         if supervision.running(layout):  # otherwise 'ctl down' had the lock
-            bring_up(layout, settle(layout), print)
+            bring_up(layout, resolve_settings(layout), print)
 
 
 def renew(layout: Layout) -> None:
@@ -68,8 +68,8 @@ def main() -> None:
     action, state_dir = sys.argv[1:]
     try:
         if action == "docker":
-            return asyncio.run(docker.pass_on(Layout(Path(state_dir))))
-        with inside(layout := Layout(Path(state_dir)), WHAT):
+            return asyncio.run(docker.serve_socket(Layout(Path(state_dir))))
+        with inside(layout := Layout(Path(state_dir)), ACTION):
             actions = {"start": start, "stop": stop, "follow": follow, "renew": renew, "runtime": ensure_runtime}
             actions[action](layout)
     except BaseException as err:  # top level: every failure becomes one line and an exit code

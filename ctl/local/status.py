@@ -8,14 +8,14 @@ from functools import partial
 from typing import Any
 from urllib.parse import urlsplit
 
-from control.api.nodes import HOLLOW, machine_of
+from control.api.nodes import HOLLOW, host_address
 from control.api.times import human_duration
 from ctl.connecting.context import Context
 from ctl.errors import Failure
 from ctl.local.machines import overview
 from ctl.local.rootless.entry import inside, read_record
 from ctl.local.running import certificates, processes, supervision
-from ctl.local.running.filters import warned_of
+from ctl.local.running.filters import firewall_warnings
 from ctl.local.running.health import disk_trouble, is_healthy
 from ctl.local.running.servers import api_servers, client_of
 from ctl.local.state.addresses import is_local
@@ -28,7 +28,7 @@ from ctl.printing.table import render
 
 HEADER = ("COMPONENT", "STATUS", "PID", "UPTIME", "MEMORY", "ADDRESS", "RESTARTS", "REASON")
 
-ANSWER_S = 3.0
+TIMEOUT_S = 3.0
 """How long the API server may take to list the nodes, in seconds."""
 
 
@@ -48,13 +48,13 @@ def status(context: Context) -> None:
     if not layout.settings.exists():
         cli.echo(f"nothing is running ({layout.state_dir}); 'ctl up' starts a cluster")
         raise Failure(1)
-    with inside(layout, "ctl status") if layout.rootless.exists() else nullcontext(), warned_of(layout):
+    with inside(layout, "ctl status") if layout.rootless.exists() else nullcontext(), firewall_warnings(layout):
         settings = read_settings(layout)
         rows = asyncio.run(_rows(layout, components(layout, settings)))
         if any(row[1] != "Stopped" for row in rows):
             rows += _forwarder_rows(layout) if layout.rootless.exists() else []
             rows.append(_supervisor_row(layout, settings))
-            rows[:0] = [asyncio.run(_etcd(layout, settings))] if settings.store else []
+            rows[:0] = [asyncio.run(_etcd_row(layout, settings))] if settings.store else []
             rows[:0] = [_external_runtime_row(settings)] if settings.runtime else []
         cli.echo(render(HEADER, rows), nl=False)
         if not is_local(settings.node_ip):
@@ -77,7 +77,7 @@ async def machines(layout: Layout) -> list[overview.Machine]:
     working = [server for server, member in zip(servers, members, strict=True) if member and member.leader]
     nodes = await _nodes(layout, settings, working)
     hosts = [server.rpartition(":")[0].strip("[]") for server in servers]
-    names = await _names(layout, settings) if {*hosts} - {machine_of(node) for node in nodes or ()} else {}
+    names = await _names(layout, settings) if {*hosts} - {host_address(node) for node in nodes or ()} else {}
     return overview.machines(nodes, dict(zip(hosts, members, strict=True)), names)
 
 
@@ -89,7 +89,7 @@ async def _nodes(layout: Layout, settings: Settings, working: Sequence[str]) -> 
     clients = [partial(Client, server, layout.admin_tls()) for server in working]
     for connect in clients or [partial(client_of, layout, settings)]:
         with suppress(errors.ApiError, OSError):
-            async with connect(timeout_s=ANSWER_S) as client:
+            async with connect(timeout_s=TIMEOUT_S) as client:
                 return (await client.list(core.Node, label_selector=f"!{HOLLOW}")).items
     return None
 
@@ -115,7 +115,7 @@ async def _member(layout: Layout, server: str) -> overview.Member | None:
     from raftstore.client import Client, errors
 
     try:
-        async with Client([f"https://{server}"], layout.admin_tls(), ANSWER_S) as store:
+        async with Client([f"https://{server}"], layout.admin_tls(), TIMEOUT_S) as store:
             status = await store.status()
     except (errors.EtcdError, OSError):
         return None
@@ -141,7 +141,7 @@ async def _rows(layout: Layout, all_components: list[Component]) -> list[tuple[s
 async def _row(layout: Layout, component: Component, history: Mapping[str, Any]) -> tuple[str, ...]:
     process = processes.find(component, layout)
     if process is None:
-        return _cells(component, stopped(history), None, history)
+        return _cells(component, stopped_status(history), None, history)
     is_serving, problem = await asyncio.gather(
         is_healthy(component, layout), certificates.served_problem(component, layout)
     )
@@ -160,7 +160,7 @@ def _external_runtime_row(settings: Settings) -> tuple[str, ...]:
     return ("runtime", "Healthy" if is_healthy else "Unhealthy", "-", "-", "-", settings.runtime, "-", detail)
 
 
-async def _etcd(layout: Layout, settings: Settings) -> tuple[str, ...]:
+async def _etcd_row(layout: Layout, settings: Settings) -> tuple[str, ...]:
     """The row of an external etcd cluster."""
     from ctl.local.etcd.access import health
 
@@ -197,16 +197,16 @@ def _cells(
     if process is not None:
         pid, uptime = str(process.pid), human_duration(process.uptime_s())
         memory = f"{process.memory_bytes() / (1 << 20):.1f}Mi"
-    return (component.name, status, pid, uptime, memory, component.address, *ends(history, time.time()))
+    return (component.name, status, pid, uptime, memory, component.address, *restart_cells(history, time.time()))
 
 
-def stopped(history: Mapping[str, Any]) -> str:
+def stopped_status(history: Mapping[str, Any]) -> str:
     """The status of a component that is not running: stopped, or about to be restarted. Pure."""
     wait_s = history.get("starts_in_s")
     return "Stopped" if wait_s is None else f"BackOff ({human_duration(wait_s)})"
 
 
-def ends(history: Mapping[str, Any], now: float) -> tuple[str, str]:
+def restart_cells(history: Mapping[str, Any], now: float) -> tuple[str, str]:
     """How often a component was restarted, and how it last exited. Pure."""
     if not history.get("reason"):
         return "0", ""

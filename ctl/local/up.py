@@ -13,30 +13,30 @@ from typing import TYPE_CHECKING, Any
 
 from control.client.config import read_config
 from control.client.kubeconfig import extension
-from ctl.connecting.config import merged, render_config
-from ctl.connecting.context import Context, listens
+from ctl.connecting.config import merge_config, render_config
+from ctl.connecting.context import Context, is_listening
 from ctl.doctor.command import warn
 from ctl.errors import CtlError
-from ctl.image.spread import catch_up
+from ctl.image.spread import sync_images
 from ctl.local import kubectl, moving
 from ctl.local.etcd import flags as etcd
 from ctl.local.etcd import mark
-from ctl.local.etcd.planes import enter
+from ctl.local.etcd.planes import register
 from ctl.local.machines import kubeadm, members
 from ctl.local.machines.clusterlock import upgrade_lock
 from ctl.local.machines.renewal import renew_worker
 from ctl.local.machines.room import check_ranges
 from ctl.local.renewal import renew_logins
-from ctl.local.rootless.entry import as_root, tell_differences
+from ctl.local.rootless.entry import as_root, print_limitations
 from ctl.local.running import boot, foreign, gateway, supervision
 from ctl.local.running.certificates import overdue_files
-from ctl.local.running.converge import HEALTH_DEADLINE_S, Say, converge, missing, prepare
-from ctl.local.running.filters import warned_of
-from ctl.local.running.patience import patiently, waiting_for
-from ctl.local.running.ports import check_network, check_room
+from ctl.local.running.converge import HEALTH_DEADLINE_S, Reporter, converge, missing, prepare
+from ctl.local.running.filters import firewall_warnings
+from ctl.local.running.patience import wait_adjusted_for_load, waiting_for
+from ctl.local.running.ports import check_available, check_network
 from ctl.local.running.processes import find, log_tail
 from ctl.local.running.servers import client_of
-from ctl.local.running.upgrade import outdated, renew
+from ctl.local.running.upgrade import find_outdated, restart_components
 from ctl.local.state import notes, wireguard
 from ctl.local.state.components import Component, apiserver, components, kubelet, runtime, store
 from ctl.local.state.encryption import write_encryption
@@ -45,7 +45,7 @@ from ctl.local.state.layout import Layout
 from ctl.local.state.lock import exclusive
 from ctl.local.state.nodes import Node, nodes
 from ctl.local.state.pki import ensure_key, ensure_pki, protect
-from ctl.local.state.settings import Settings, flags, settle, write_settings
+from ctl.local.state.settings import Settings, flags, resolve_settings, write_settings
 from ctl.parsing import cli
 from knarr.files import replace_file
 from knarr.linux.rights import NO_CONTAINERS
@@ -84,12 +84,12 @@ def up(
     """
     started_at = time.monotonic()
     layout = context.layout
-    files = etcd.taken_out(requested)
+    files = etcd.pop_tls_files(requested)
     control_plane_ip = requested.pop("control_plane_ip")
-    requested["runtime"] = foreign.chosen(layout, context.runtime_flag)
+    requested["runtime"] = foreign.choose_runtime(layout, context.runtime_flag)
     etcd.check_choice(layout, requested["store"])
-    chosen = settle(layout, **requested)  # reports wrong flags before anything is created
-    if reason := moving.lan_objection(layout, chosen):
+    chosen = resolve_settings(layout, **requested)  # reports wrong flags before anything is created
+    if reason := moving.lan_range_error(layout, chosen):
         if requested["lan"] is not None:
             raise LabError(reason)
         cli.echo(f"warning: {reason}", err=True)  # the host is in another network now
@@ -100,24 +100,24 @@ def up(
     if chosen.store:
         mark.check(layout, chosen, files)
     supervision.interrupt(layout)
-    with warned_of(layout), exclusive(layout):
-        settings, obstacle = gateway.decide(layout, settle(layout, **requested), requested["rest"])
+    with firewall_warnings(layout), exclusive(layout):
+        settings, obstacle = gateway.decide(layout, resolve_settings(layout, **requested), requested["rest"])
         check_ranges(layout, settings)
         if settings.store:
-            etcd.place(layout.pki, settings, files)
-        with notes.reported(layout, cli.echo), boot_settled(layout, at_boot):
+            etcd.install_tls_files(layout.pki, settings, files)
+        with notes.report_after(layout, cli.echo), configure_boot(layout, at_boot):
             if files and find(api := apiserver(layout, settings), layout):  # it has read the old ones
-                asyncio.run(renew(layout, settings, [api], cli.echo))
+                asyncio.run(restart_components(layout, settings, [api], cli.echo))
             changed = bring_up(layout, settings, cli.echo)
         if requested["lan"] is not None and not settings.joined:
-            asyncio.run(moving.share_lan(layout, settings))
+            asyncio.run(moving.publish_lan_range(layout, settings))
     if changed:
         _print_summary(layout, settings, time.monotonic() - started_at)
     else:
         cli.echo(f"already up ({layout.state_dir})")
     if obstacle:
         cli.echo(f"warning: Kubernetes' HTTP API is off: {obstacle}", err=True)
-    for line in kubectl.tell(layout, settings, kubeconfig, keep_context, is_new=changed):
+    for line in kubectl.add_cluster(layout, settings, kubeconfig, keep_context, is_new=changed):
         cli.echo(line)
 
 
@@ -133,7 +133,7 @@ def _print_summary(layout: Layout, settings: Settings, took_s: float) -> None:
 
 
 @contextmanager
-def boot_settled(layout: Layout, enable: bool | None) -> Iterator[None]:
+def configure_boot(layout: Layout, enable: bool | None) -> Iterator[None]:
     """Install or remove the systemd unit, as ``enable`` requests; None changes nothing. Raises LabError.
 
     If a cluster does not come up the first time, remove the unit again.
@@ -158,7 +158,7 @@ def boot_settled(layout: Layout, enable: bool | None) -> Iterator[None]:
         raise
 
 
-def bring_up(layout: Layout, settings: Settings, report: Say, old: Sequence[Component] | None = None) -> bool:
+def bring_up(layout: Layout, settings: Settings, report: Reporter, old: Sequence[Component] | None = None) -> bool:
     """Start what is missing, and restart what is ``old``: by default the components with flags of another version.
 
     Returns False if everything was up already. Raises LabError, and then leaves what ran before unchanged.
@@ -167,27 +167,27 @@ def bring_up(layout: Layout, settings: Settings, report: Say, old: Sequence[Comp
         raise LabError("a rootless host cannot encrypt traffic: use root here, or a cluster without --encrypt")
     if settings.wireguard:
         wireguard.check_kernel()
-    moving.make_way(layout, settings, report)
+    moving.stop_outdated_components(layout, settings, report)
     desired = components(layout, settings)
     absent = missing(layout, desired)
-    if old is None and (old := outdated(layout, desired)):
+    if old is None and (old := find_outdated(layout, desired)):
         with upgrade_lock(layout, settings):
             return bring_up(layout, settings, report, old)
-    check_room(absent)
+    check_available(absent)
     if settings.runtime:
         check_network(runtime(layout, settings, nodes(settings)[0]))
     if absent and settings.has_node:
         warn(layout, settings)
     if not layout.config.exists():
-        tell_differences(layout)
+        print_limitations(layout)
     overdue = overdue_files(layout, settings)
     if settings.joined and not settings.is_guest:
         _renew_worker(layout, settings)
     if settings.joined and absent and not settings.is_guest:
-        moving.check_place(layout, settings, report)
+        moving.check_own_node(layout, settings, report)
     try:
         prepare(layout, settings)
-        with supervision.present(layout):
+        with supervision.ensure_running(layout):
             if not settings.joined:  # otherwise the joined cluster has signed the certificates
                 ensure_pki(layout.pki, settings)
             if renewed := overdue.keys() - overdue_files(layout, settings).keys():
@@ -201,7 +201,7 @@ def bring_up(layout: Layout, settings: Settings, report: Say, old: Sequence[Comp
             if settings.encrypt is not None and absent:  # a running apiserver keeps the order that it has read
                 write_encryption(layout.encryption, settings.encrypt)
             if settings.store:
-                asyncio.run(enter(layout, settings))
+                asyncio.run(register(layout, settings))
             if old:
                 report(
                     "another version of knarr is running here: restarting its components one by one; pods keep running"
@@ -216,7 +216,7 @@ def bring_up(layout: Layout, settings: Settings, report: Say, old: Sequence[Comp
             write_configs(layout, settings)
             for problem in () if settings.joined else renew_logins(layout, settings):
                 report(f"warning: {problem}")
-            supervision.keep(layout, settings, desired)
+            supervision.supervise(layout, settings, desired)
             supervision.expect(layout, settings, is_due=not _announce_address(layout, settings, report))
     except* LabError as group:
         text = "; ".join(str(err) for err in group.exceptions)
@@ -236,11 +236,11 @@ def _renew_worker(layout: Layout, settings: Settings) -> None:
         raise LabError(f"cannot renew the certificates of this node: {err}") from err
 
 
-def _announce_address(layout: Layout, settings: Settings, report: Say) -> bool:
+def _announce_address(layout: Layout, settings: Settings, report: Reporter) -> bool:
     """Notify the other hosts of this one's new address. Returns whether all know it, and then drops the former ones."""
     if not settings.moved_from:
         return True
-    if not settings.joined and (unreachable := asyncio.run(moving.tell_nodes(layout, settings))):
+    if not settings.joined and (unreachable := asyncio.run(moving.notify_nodes(layout, settings))):
         report(
             f"no response from {' and '.join(unreachable)}: the supervisor keeps sending them this host's new address"
         )
@@ -268,13 +268,13 @@ def _write_config(layout: Layout, path: Path, server: str, marks: Sequence[Any] 
     tls = layout.admin_tls()
     config = render_config(server, tls.ca, tls.cert, tls.key, marks=marks)
     with suppress(FileNotFoundError, ValueError):  # there is none yet, or it is damaged
-        config = merged(config, read_config(path))
+        config = merge_config(config, read_config(path))
     replace_file(path, json.dumps(config, indent=2) + "\n", 0o600)
 
 
-async def _converge(layout: Layout, settings: Settings, report: Say, old: Sequence[Component]) -> None:
+async def _converge(layout: Layout, settings: Settings, report: Reporter, old: Sequence[Component]) -> None:
     started_at = int(time.time())
-    await renew(layout, settings, old, report)
+    await restart_components(layout, settings, old, report)
     renewed = [component.name for component in old]
 
     async def nodes_are_ready(started: Sequence[str]) -> None:
@@ -287,12 +287,12 @@ async def _converge(layout: Layout, settings: Settings, report: Say, old: Sequen
             await members.announce(layout, settings)
 
     async def start_remaining(started: Sequence[str]) -> None:
-        is_new = settings.has_members and await members.settle_own(layout, settings, report)
+        is_new = settings.has_members and await members.reconcile_own_member(layout, settings, report)
         if several and started:  # a node may have missed new images: copy them before its kubelet starts pods
             runtimes = [node.files(layout).runtime_endpoint for node in all_nodes]
-            await catch_up(runtimes[0], runtimes[1:], layout.kubelet / "pulled-images")
+            await sync_images(runtimes[0], runtimes[1:], layout.kubelet / "pulled-images")
         try:
-            await converge(layout, components(layout, settings), report, nodes_are_ready, supervision.launch_patiently)
+            await converge(layout, components(layout, settings), report, nodes_are_ready, supervision.launch_when_ready)
         except BaseException:
             if is_new:  # remove the member while it runs: a cluster of two cannot do so without its vote
                 with suppress(EtcdError):
@@ -302,15 +302,15 @@ async def _converge(layout: Layout, settings: Settings, report: Say, old: Sequen
 
     all_nodes = nodes(settings)
     several = len(all_nodes) > 1
-    if settings.runtime and listens(str(layout.runtime_socket)):  # 'ctl image' was used before
+    if settings.runtime and is_listening(str(layout.runtime_socket)):  # 'ctl image' was used before
         try:
-            await catch_up(layout.runtime_endpoint, [settings.runtime])
+            await sync_images(layout.runtime_endpoint, [settings.runtime])
         except CtlError as err:  # the cluster works without these images
             report(f"warning: {err}")
     first = [runtime(layout, settings, node) for node in all_nodes] if several else []
     first += [store(layout, settings)] if settings.has_members else []  # the API server needs a member that may vote
     if first:
-        await converge(layout, first, report, start_remaining, supervision.launch_patiently)
+        await converge(layout, first, report, start_remaining, supervision.launch_when_ready)
     else:
         await start_remaining(())
 
@@ -327,7 +327,7 @@ async def wait_for_node(layout: Layout, settings: Settings, node: Node, since_s:
             agent = kubelet(layout, settings, node)
             ready = _until_ready(client, node.name, since_s)
             with waiting_for(f"node {node.name} to become Ready", layout.log(node.kubelet)):
-                await patiently(ready, lambda: find(agent, layout), HEALTH_DEADLINE_S)
+                await wait_adjusted_for_load(ready, lambda: find(agent, layout), HEALTH_DEADLINE_S)
         except (TimeoutError, errors.ApiError) as err:
             reason = f": {err}" if str(err) else f" after {HEALTH_DEADLINE_S:.0f} s"
             log = layout.log(node.kubelet)

@@ -12,7 +12,7 @@ PROFILES = ("general", "sysadmin")
 PROBES = ("livenessProbe", "readinessProbe", "startupProbe")
 
 
-def addition(pod: core.Pod, container: core.Container, target: str, profile: str) -> dict[str, object]:
+def ephemeral_container_patch(pod: core.Pod, container: core.Container, target: str, profile: str) -> dict[str, object]:
     """The patch that adds ``container`` to a running pod. With ``target``, it shares the processes of that
     container."""
     _apply_profile(container, profile)
@@ -49,7 +49,7 @@ def copy_of(pod: core.Pod, name: str, container: core.Container, share_processes
     return copy
 
 
-def on_node(node: str, container: core.Container, profile: str) -> core.Pod:
+def node_debug_pod(node: str, container: core.Container, profile: str) -> core.Pod:
     """A pod in the host namespaces of ``node``, with the node's file system at /host."""
     pod = core.Pod()
     pod.metadata.generateName = f"node-debugger-{node}-"

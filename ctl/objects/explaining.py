@@ -19,27 +19,27 @@ from control.insight.gatewayapi import gateway_kind
 from control.insight.overview import overview
 from control.insight.tree import tree as grow
 from control.insight.why import why as explain
-from control.insight.world import World, log_lines, log_request
-from ctl.objects.learning import learn_gateway_api
-from knarr.rpc.calls import finish
+from control.insight.world import ClusterView, log_lines, log_request
+from ctl.objects.learning import discover_gateway_api
+from knarr.rpc.calls import run_blocking
 from protos.knarr import insight_pb2 as pb
 
 PAGE = 500
-AT_ONCE = 8
+CONCURRENCY = 8
 """How many kinds are listed at the same time."""
 LOGS_MAX = 50
 WITHOUT_OWNER = ("Event", "Lease", "Endpoints")
-LEADING = ("Service", "Ingress")
+ROUTING_KINDS = ("Service", "Ingress")
 """The kinds whose tree shows the path of a request instead of owned objects."""
 
 
 def _read(client: Client, kind: Kind, namespace: str) -> Sequence[Any] | None:
-    """The objects of a kind, as ``World`` reads them."""
+    """The objects of a kind, as ``ClusterView`` reads them."""
     objects: list[Any] = []
     token = ""
     try:
         while True:
-            page = finish(client.list(kind.message, namespace, limit=PAGE, continue_token=token))
+            page = run_blocking(client.list(kind.message, namespace, limit=PAGE, continue_token=token))
             objects += page.items
             if not (token := page.continue_token):
                 return objects
@@ -56,11 +56,11 @@ def _may_be_owned(kind: Kind, namespace: str) -> bool:
 
 async def why(client: Client, ref: pb.ObjectRef) -> pb.WhyResponse:
     """Explain an object's state; without a name, list all problems. ``client`` blocks. Raises ApiError."""
-    world = World(lambda kind, namespace: _read(client, kind, namespace), time.time())
+    world = ClusterView(lambda kind, namespace: _read(client, kind, namespace), time.time())
     kind = by_kind(ref.api_version, ref.kind) if ref.kind else None
     obj = await client.get(kind.message, ref.name, ref.namespace) if kind and ref.name else None
     if kind is None or kind.group == GATEWAY_API:
-        await learn_gateway_api(client)
+        await discover_gateway_api(client)
 
     def build_response() -> pb.WhyResponse:
         if obj is None:
@@ -78,15 +78,15 @@ async def why(client: Client, ref: pb.ObjectRef) -> pb.WhyResponse:
 async def tree(client: Client, ref: pb.ObjectRef) -> pb.TreeResponse:
     """The objects that an object owns or routes to. ``client`` blocks. Raises ApiError."""
     obj = await client.get(by_kind(ref.api_version, ref.kind).message, ref.name, ref.namespace)
-    is_routing = ref.kind in LEADING or bool(gateway_kind(obj))
+    is_routing = ref.kind in ROUTING_KINDS or bool(gateway_kind(obj))
     if gateway_kind(obj) or (ref.kind == "Service" and is_gateway_service(obj)):
-        await learn_gateway_api(client)
+        await discover_gateway_api(client)
     kinds = [kind for kind in KNOWN.stored() if not is_routing and _may_be_owned(kind, ref.namespace)]
-    with ThreadPoolExecutor(AT_ONCE) as pool:
+    with ThreadPoolExecutor(CONCURRENCY) as pool:
         listings = pool.map(lambda kind: _read(client, kind, ref.namespace), kinds)
         known = dict(zip(kinds, listings, strict=True))
 
     def read(kind: Kind, namespace: str) -> Sequence[Any] | None:
         return known[kind] if kind in known and namespace == ref.namespace else _read(client, kind, namespace)
 
-    return pb.TreeResponse(root=grow(obj, World(read, time.time()), [kind.resource for kind in kinds]))
+    return pb.TreeResponse(root=grow(obj, ClusterView(read, time.time()), [kind.resource for kind in kinds]))

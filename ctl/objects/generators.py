@@ -125,10 +125,10 @@ def ports_of(obj: Any) -> list[core.ServicePort]:
     spec = obj.spec if isinstance(obj, core.Pod) else obj.spec.template.spec
     pairs = [(p.containerPort, p.protocol or "TCP") for item in spec.containers for p in item.ports]
     ports = [core.ServicePort(port=port, protocol=protocol) for port, protocol in dict.fromkeys(pairs)]
-    return _named(ports)
+    return _name_ports(ports)
 
 
-def _named(ports: list[core.ServicePort]) -> list[core.ServicePort]:
+def _name_ports(ports: list[core.ServicePort]) -> list[core.ServicePort]:
     """A service's ports need names when there are several."""
     if len(ports) > 1:
         for number, port in enumerate(ports, 1):
@@ -151,7 +151,7 @@ def service(
     result.metadata.name = check_name(name, "service", RFC1035_LABEL)
     result.metadata.labels.update(labels or obj.metadata.labels)
     result.spec.selector.update(selector or selector_of(obj))
-    requested = _named([core.ServicePort(port=check_port(p, "--port"), protocol=protocol or "TCP") for p in ports])
+    requested = _name_ports([core.ServicePort(port=check_port(p, "--port"), protocol=protocol or "TCP") for p in ports])
     result.spec.ports.extend(requested or ports_of(obj))
     if not result.spec.ports:
         raise CtlError("couldn't find port via --port flag or introspection")

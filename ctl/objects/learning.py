@@ -4,14 +4,14 @@ from control.api import errors
 from control.api.kinds import KNOWN
 from ctl.connecting.config import NoCluster
 from ctl.connecting.context import Context
-from knarr.rpc.calls import finish
+from knarr.rpc.calls import run_blocking
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from control.client import Client
 
 
-class Learning:
+class KindDiscovery:
     """Context manager: inside it, unknown kinds are looked up on the server, each name once."""
 
     def __init__(self, context: Context) -> None:
@@ -30,7 +30,7 @@ class Learning:
             return
         self._asked.add(name)
         try:
-            finish(self._learn(name))
+            run_blocking(self._learn(name))
         except (errors.Unavailable, NoCluster):
             if not KNOWN.similar(name):
                 raise
@@ -48,16 +48,16 @@ class Learning:
                     self._context.go_over_http(login)
 
 
-async def learn_gateway_api(client: "Client") -> None:
+async def discover_gateway_api(client: "Client") -> None:
     """Define the Gateway API kinds that the server has, for reading. Discovery is much smaller than their CRDs."""
     from control.api.custom.definitions import kinds_of
     from control.api.gateway.names import GROUP
-    from control.client.http.resources import undefined
+    from control.client.http.resources import synthesize_definitions
 
     served = [resource for resource in await client.resources() if resource.type.api_version.startswith(f"{GROUP}/")]
     for resource in served:
         resource.message = ""
-    for definition in undefined(served, KNOWN.defined()):
+    for definition in synthesize_definitions(served, KNOWN.defined()):
         KNOWN.define(definition.metadata.name, kinds_of(definition))
 
 

@@ -136,12 +136,13 @@ def requests_of(
         )
     namespace, explicit = context.current_namespace(), context.namespace is not None
     objects = [
-        place(manifest.obj, namespace, explicit) for manifest in read_manifests(files, recursive, selector=selector)
+        apply_namespace(manifest.obj, namespace, explicit)
+        for manifest in read_manifests(files, recursive, selector=selector)
     ]
     return [Request(by_message(obj), (obj.metadata.name,), obj.metadata.namespace) for obj in objects]
 
 
-def place(obj: Any, namespace: str, explicit: bool) -> Any:
+def apply_namespace(obj: Any, namespace: str, explicit: bool) -> Any:
     """Put a namespaced object without a namespace into ``namespace``.
 
     A cluster-scoped object loses the namespace in its manifest, as with kubectl. Raises CtlError if a namespaced one

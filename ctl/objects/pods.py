@@ -16,7 +16,7 @@ DEFAULT_CONTAINER = "kubectl.kubernetes.io/default-container"
 WORKLOADS = ("deployments", "statefulsets", "daemonsets", "replicationcontrollers", "jobs")
 
 
-async def object_named(
+async def resolve_object(
     client: Client, word: str, namespace: str, others: Sequence[str] = WORKLOADS, quiet: bool = False
 ) -> Any:
     """The object that ``TYPE/NAME`` names. A name alone means the pod or, if there is none, the first object of the
@@ -37,13 +37,15 @@ async def object_named(
         raise
 
 
-async def pod_named(client: Client, word: str, namespace: str, announce: bool = False, quiet: bool = False) -> core.Pod:
+async def resolve_pod(
+    client: Client, word: str, namespace: str, announce: bool = False, quiet: bool = False
+) -> core.Pod:
     """The named pod, or the best pod of the named controller or service. ``announce``: print that choice on
-    stderr. ``quiet``: as for :func:`object_named`.
+    stderr. ``quiet``: as for :func:`resolve_object`.
 
     Raises NotFound, and CtlError if the object selects no pod.
     """
-    obj = await object_named(client, word, namespace, quiet=quiet)
+    obj = await resolve_object(client, word, namespace, quiet=quiet)
     if isinstance(obj, core.Pod):
         return obj
     pods = await pods_of(client, obj)

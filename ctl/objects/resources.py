@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from control.answers.wording import named
+from control.answers.wording import format_name
 from control.api.addons import missing_crd_hint
 from control.api.kinds import Kind, UnknownKind, by_name, in_category
 from ctl.errors import CtlError
@@ -58,15 +58,15 @@ def _pairs(arguments: Sequence[str]) -> list[Request]:
             )
         if not word or not name or "/" in name:
             raise CtlError(f'"{argument}" is not of the form TYPE/NAME')
-        requests.append(Request(kind_named(word), (name,)))
+        requests.append(Request(resolve_kind(word), (name,)))
     return requests
 
 
 def _kinds(word: str) -> list[Kind]:
-    return in_category(word) if word == "all" else [kind_named(word)]
+    return in_category(word) if word == "all" else [resolve_kind(word)]
 
 
-def kind_named(word: str) -> Kind:
+def resolve_kind(word: str) -> Kind:
     """The kind that ``word`` names. Raises CtlError."""
     try:
         return by_name(word)
@@ -92,4 +92,4 @@ def full_name(obj: Any) -> str:
     """The object's ``kind.group/name``, as kubectl prints it."""
     from control.api.kinds import by_message
 
-    return named(by_message(obj), obj.metadata.name)
+    return format_name(by_message(obj), obj.metadata.name)

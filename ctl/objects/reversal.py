@@ -7,13 +7,13 @@ field still has the value that the change set. Otherwise the field was modified 
 from collections.abc import Mapping
 from typing import Any
 
-KEPT = ("labels", "annotations", "finalizers")
+USER_METADATA = ("labels", "annotations", "finalizers")
 """The metadata fields that users change. The server sets the others."""
 
 ABSENT = object()
 
 
-class ChangedSince(Exception):
+class RevertConflict(Exception):
     """Reverting would overwrite later changes to the fields in ``paths``."""
 
     def __init__(self, paths: list[str]) -> None:
@@ -23,17 +23,17 @@ class ChangedSince(Exception):
 
 def body(data: Mapping[str, Any]) -> dict[str, Any]:
     """The user-writable part of an object, without its status and the fields that the server sets."""
-    metadata = {key: value for key, value in data.get("metadata", {}).items() if key in KEPT}
+    metadata = {key: value for key, value in data.get("metadata", {}).items() if key in USER_METADATA}
     return {**{key: value for key, value in data.items() if key != "status"}, "metadata": metadata}
 
 
-def reverted(before: Mapping[str, Any], after: Mapping[str, Any], now: Mapping[str, Any]) -> dict[str, Any]:
+def revert_change(before: Mapping[str, Any], after: Mapping[str, Any], now: Mapping[str, Any]) -> dict[str, Any]:
     """``now`` without the change from ``before`` to ``after``. Raises ChangedSince."""
     conflicts: list[str] = []
     result: dict[str, Any] = _revert("", body(before), body(after), body(now), conflicts)
     if conflicts:
-        raise ChangedSince(conflicts)
-    untouched = {key: value for key, value in now.get("metadata", {}).items() if key not in KEPT}
+        raise RevertConflict(conflicts)
+    untouched = {key: value for key, value in now.get("metadata", {}).items() if key not in USER_METADATA}
     status = {"status": now["status"]} if "status" in now else {}
     return {**result, "metadata": {**untouched, **result["metadata"]}, **status}
 
@@ -60,9 +60,9 @@ def _revert(path: str, before: Any, after: Any, now: Any, conflicts: list[str]) 
     return now
 
 
-def fresh(data: Mapping[str, Any]) -> dict[str, Any]:
+def for_recreation(data: Mapping[str, Any]) -> dict[str, Any]:
     """A deleted object prepared for re-creation, without the state of its previous instance."""
-    keys = (*KEPT, "name", "namespace", "ownerReferences")
+    keys = (*USER_METADATA, "name", "namespace", "ownerReferences")
     metadata = {key: value for key, value in data.get("metadata", {}).items() if key in keys and key != "finalizers"}
     result = {**{key: value for key, value in data.items() if key != "status"}, "metadata": metadata}
     if data.get("kind") == "Pod":

@@ -10,23 +10,23 @@ from pathlib import Path
 from socket import IPPROTO_TCP
 
 from cri_runtime.linux.namespace import setns
-from ctl.local.state.addresses import cards, source_for
+from ctl.local.state.addresses import interfaces, source_for
 from ctl.outside import gateway, sockets
 from ctl.outside.gateway import Gateway
 from ctl.outside.plan import ANY, Port, is_loopback, plan_inward, plan_outward
-from ctl.outside.relay import Choose, End, Hop, Relay
-from ctl.outside.sockets import NETLINK_SOCK_DIAG, Side
+from ctl.outside.relay import Endpoint, Hop, Relay, RouteFunc
+from ctl.outside.sockets import NETLINK_SOCK_DIAG, NetworkNamespace
 from knarr.files import replace_file
 from knarr.linux import resolver
 from knarr.linux.constants import CLONE_NEWNET
 from knarr.linux.netlink import Netlink
-from knarr.linux.peers import STRANGER, owner_of
+from knarr.linux.peers import OTHER_USER_ADDRESS, owner_of
 
 log = logging.getLogger(__name__)
 
-LOOK_S = 0.2
+POLL_INTERVAL_S = 0.2
 """How often to list the ports. The kernel does not report that a socket begins to listen."""
-WITHOUT_NETWORK = "192.0.0.8"
+DUMMY_ADDRESS = "192.0.0.8"
 """The cluster's address if the host has no default route: the dummy address of RFC 7600."""
 LOWEST_PORT = Path("/proc/sys/net/ipv4/ip_unprivileged_port_start")
 
@@ -39,7 +39,7 @@ async def serve(namespace: int, keeper_pidfd: int, report: Path, on_ready: Calla
         forwarder.reconcile()
         on_ready()
         while True:
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(POLL_INTERVAL_S)
             try:
                 forwarder.reconcile()
             except OSError as err:
@@ -49,7 +49,7 @@ async def serve(namespace: int, keeper_pidfd: int, report: Path, on_ready: Calla
 class Relays:
     """The relays on one side. ``plan`` has the target port of each, ``refused`` the reasons why some are not open."""
 
-    def __init__(self, side: Side, choose: Choose, tasks: asyncio.TaskGroup) -> None:
+    def __init__(self, side: NetworkNamespace, choose: RouteFunc, tasks: asyncio.TaskGroup) -> None:
         self._side, self._choose, self._tasks = side, choose, tasks
         self._diag = side.call(Netlink, NETLINK_SOCK_DIAG)
         self._open: dict[Port, Relay] = {}
@@ -69,7 +69,7 @@ class Relays:
             try:
                 if port not in self._open:
                     self._open[port] = Relay(self._side, port, self._choose, self._tasks)
-                self._open[port].tend()
+                self._open[port].maintain()
             except OSError as err:
                 self.refused[port] = err.strerror or str(err)
 
@@ -80,11 +80,11 @@ class Forwarder:
     def __init__(self, namespace: int, report: Path, tasks: asyncio.TaskGroup) -> None:
         """Give the cluster the host's addresses and a default route. Raises OSError."""
         first = source_for("192.0.2.1")  # TEST-NET-1, which only a default route leads to
-        addresses = [WITHOUT_NETWORK if is_loopback(first) else first, *(str(address.ip) for address in cards())]
+        addresses = [DUMMY_ADDRESS if is_loopback(first) else first, *(str(address.ip) for address in interfaces())]
         self._shared = list(dict.fromkeys(addresses))
-        self._host, self._cluster = Side(), Side(lambda: setns(namespace, CLONE_NEWNET))
+        self._host, self._cluster = NetworkNamespace(), NetworkNamespace(lambda: setns(namespace, CLONE_NEWNET))
         self._gateway = Gateway(self._cluster, namespace, self._shared)
-        self._published = self._cluster.call(sockets.Published)
+        self._published = self._cluster.call(sockets.HostPorts)
         self._inward = Relays(self._host, self._route_to_cluster, tasks)
         self._outward = Relays(self._cluster, lambda port, client, local: Hop(self._host, local), tasks)
         self._outgoing = Relays(self._gateway, self._route_to_internet, tasks)
@@ -108,7 +108,7 @@ class Forwarder:
         if (host_ports, cluster_ports, lowest) != self._seen:
             self._seen = host_ports, cluster_ports, lowest
             self._outward.plan = plan_outward(host_ports, self._shared)
-            self._inward.plan = plan_inward(cluster_ports, {*self._shared} - {WITHOUT_NETWORK}, lowest)
+            self._inward.plan = plan_inward(cluster_ports, {*self._shared} - {DUMMY_ADDRESS}, lowest)
         for relays in (self._outward, self._inward, self._outgoing):
             relays.reconcile()
         ports = [
@@ -121,8 +121,8 @@ class Forwarder:
                 replace_file(self._report, json.dumps(report, indent=2) + "\n")
                 self._reported = report
 
-    def _route_to_cluster(self, port: Port, client: End, local: End) -> Hop:
-        """The cluster sees a client on another host with its own address, and another local user as ``STRANGER``."""
+    def _route_to_cluster(self, port: Port, client: Endpoint, local: Endpoint) -> Hop:
+        """The cluster sees a client on another host with its own address, and another local user as ``OTHER_USER_ADDRESS``."""
         if (target := self._inward.plan.get(port)) is None:
             raise ConnectionRefusedError
         is_known = local[0] in self._shared or is_loopback(local[0])
@@ -130,9 +130,9 @@ class Forwarder:
         if not (is_loopback(client[0]) or client[0] in self._shared):
             return Hop(self._gateway, (address, target.number), client[0])
         is_stranger = port.protocol == IPPROTO_TCP and is_loopback(target.address) and owner_of(client, local) != 0
-        return Hop(self._cluster, (address, target.number), STRANGER if is_stranger else "")
+        return Hop(self._cluster, (address, target.number), OTHER_USER_ADDRESS if is_stranger else "")
 
-    def _route_to_internet(self, port: Port, client: End, local: End) -> Hop:
+    def _route_to_internet(self, port: Port, client: Endpoint, local: Endpoint) -> Hop:
         server = self._gateway.original_destination(port, client)
         if server[0] in (ANY, gateway.ADDRESS) or is_loopback(server[0]):
             raise ConnectionRefusedError

@@ -23,9 +23,9 @@ from cri_runtime.linux import links
 from cri_runtime.linux.namespace import unshare
 from ctl.local.state.addresses import routes
 from ctl.outside.plan import Port
-from ctl.outside.relay import End
-from ctl.outside.sockets import Side
-from ctl.supervisor.part import end_of
+from ctl.outside.relay import Endpoint
+from ctl.outside.sockets import NetworkNamespace
+from ctl.supervisor.part import describe_exit
 from ctl.supervisor.rules import BACKOFF_SHORT_S, backoff_s, failures_after
 from knarr.linux import conntrack, nft
 from knarr.linux.constants import CLONE_NEWNET, PR_SET_PDEATHSIG
@@ -37,7 +37,7 @@ log = logging.getLogger(__name__)
 ADDRESS, PORT = "169.254.1.1", 1
 """The gateway's address, and the port of its relays."""
 RELAYS = [Port(protocol, ADDRESS, PORT) for protocol in (conntrack.TCP, conntrack.UDP)]
-CARD, LINK, TABLE = "eth0", "cluster", "gateway"
+INTERFACE, LINK, TABLE = "eth0", "cluster", "gateway"
 MTU = 1500
 MARK = LOCAL_TABLE = 1
 RTM_NEWRULE, FRA_FWMARK, RTN_LOCAL, RT_SCOPE_HOST, TO_TABLE = 32, 10, 2, 254, 1
@@ -53,27 +53,29 @@ namespace. Neither forwards ports here, and neither lets pods reach the host's l
 START_S = 10.0
 
 
-class Gateway(Side):
+class Gateway(NetworkNamespace):
     """The gateway's namespace. It lasts as long as this process. ``program`` carries the outgoing traffic; it is
     empty while the relays do."""
 
-    def __init__(self, cluster: Side, namespace: int, addresses: Sequence[str]) -> None:
+    def __init__(self, cluster: NetworkNamespace, namespace: int, addresses: Sequence[str]) -> None:
         """Give ``cluster``, whose descriptor is ``namespace``, ``eth0`` with ``addresses``. Raises OSError."""
         super().__init__(lambda: unshare(CLONE_NEWNET))
         self.uplink: dict[str, Any] = {}
         """The process and history of the program, once one has worked."""
         self._filter = self.call(Netlink, NETLINK_NETFILTER)
         with cluster.call(Netlink) as inner, self.call(Netlink) as own:
-            inner.request(links.set_link_up("lo"), links.delete_link(CARD, frozenset({errno.ENODEV})))
-            own.request(links.set_link_up("lo"), links.add_veth(LINK, 0, MTU, CARD, b"\x0a\x58\0\0\0\1", namespace))
-            inner.request(*_configure_link(cluster.call(socket.if_nametoindex, CARD), addresses, [ADDRESS]))
+            inner.request(links.set_link_up("lo"), links.delete_link(INTERFACE, frozenset({errno.ENODEV})))
+            own.request(
+                links.set_link_up("lo"), links.add_veth(LINK, 0, MTU, INTERFACE, b"\x0a\x58\0\0\0\1", namespace)
+            )
+            inner.request(*_configure_link(cluster.call(socket.if_nametoindex, INTERFACE), addresses, [ADDRESS]))
             inner.request(links.add_route(IPv4Address(ADDRESS)))
             own.request(
                 *_configure_link(self.call(socket.if_nametoindex, LINK), [ADDRESS], addresses), *_keep_replies()
             )
         self._use("")
 
-    def original_destination(self, port: Port, client: End) -> End:
+    def original_destination(self, port: Port, client: Endpoint) -> Endpoint:
         """Return the original destination of a client of the relay on ``port``. Raises OSError."""
         return conntrack.asked_by(self._filter, port.protocol, client, (ADDRESS, PORT))
 
@@ -114,7 +116,7 @@ class Gateway(Side):
                 self.call(Path("/proc/sys/net/ipv4/ip_forward").write_text, "1")
                 self._use(name)
                 self.uplink = {"name": name, "restarts": 0, **self.uplink, "pid": program.pid}
-            raise OSError(end_of(await program.wait()))
+            raise OSError(describe_exit(await program.wait()))
         finally:
             if program.returncode is None:
                 program.kill()

@@ -35,7 +35,7 @@ class Monitor:
     def run(self) -> None:
         """Run until the namespace keeper exits."""
         from ctl.supervisor import children, rules
-        from ctl.supervisor.part import end_of, reason_of
+        from ctl.supervisor.part import describe_exit, exit_reason
 
         log, restarts, failures = "/proc/self/fd/2", 0, 0
         while True:
@@ -47,9 +47,9 @@ class Monitor:
             fcntl.flock(self._log, fcntl.LOCK_UN)
             code = self._wait_for_exit(pid)
             fcntl.flock(self._log, fcntl.LOCK_EX)
-            outcome = "exited with an unknown code" if code is None else end_of(code)
+            outcome = "exited with an unknown code" if code is None else describe_exit(code)
             restarts, failures = restarts + 1, rules.failures_after(failures, time.monotonic() - started_at)
-            self._record(restarts, reason_of(outcome, code, children.last_line(log, log_size)))
+            self._record(restarts, exit_reason(outcome, code, children.last_line(log, log_size)))
             self._sleep(rules.backoff_s(failures, rules.BACKOFF_SHORT_S))
 
     def _start(self) -> int:

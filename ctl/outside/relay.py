@@ -11,7 +11,7 @@ from socket import IPPROTO_TCP, SOL_SOCKET
 from typing import NamedTuple
 
 from ctl.outside.plan import Port
-from ctl.outside.sockets import Side
+from ctl.outside.sockets import NetworkNamespace
 
 log = logging.getLogger(__name__)
 
@@ -22,14 +22,14 @@ IDLE_S = 120.0
 FLOWS_MAX = 1024
 """The maximum number of UDP flows per port. Beyond that, the least recently used one is closed."""
 
-End = tuple[str, int]
+Endpoint = tuple[str, int]
 
 
 class Hop(NamedTuple):
     """Where a client's data go: to ``server`` in the namespace ``side``, from ``source`` if that is given."""
 
-    side: Side
-    server: End
+    side: NetworkNamespace
+    server: Endpoint
     source: str = ""
 
     def open(self, protocol: int) -> socket.socket:
@@ -43,18 +43,18 @@ class Hop(NamedTuple):
         return sock
 
 
-Choose = Callable[[Port, End, End], Hop]
+RouteFunc = Callable[[Port, Endpoint, Endpoint], Hop]
 """Gets the relay's port, the client, and the address that it has reached. Raises OSError to refuse the client."""
 
 
 class Relay:
     """A listening socket. Its connections stay open after :meth:`close`."""
 
-    def __init__(self, side: Side, port: Port, choose: Choose, tasks: asyncio.TaskGroup) -> None:
+    def __init__(self, side: NetworkNamespace, port: Port, choose: RouteFunc, tasks: asyncio.TaskGroup) -> None:
         """Listen on ``port`` of ``side``. Raises OSError."""
         self._port, self._choose, self._tasks = port, choose, tasks
         self._loop = asyncio.get_running_loop()
-        self._flows: dict[tuple[End, Hop], tuple[socket.socket, float]] = {}  # least recently used first
+        self._flows: dict[tuple[Endpoint, Hop], tuple[socket.socket, float]] = {}  # least recently used first
         with ExitStack() as on_error:
             self._socket = on_error.enter_context(side.open(port.protocol))
             if port.protocol == IPPROTO_TCP:
@@ -67,9 +67,9 @@ class Relay:
             on_error.pop_all()
         self.inode = os.fstat(self._socket.fileno()).st_ino
         self._is_paused = True
-        self.tend()
+        self.maintain()
 
-    def tend(self) -> None:
+    def maintain(self) -> None:
         """Close idle UDP flows, and resume accepting after an error. Call this periodically."""
         self._expire(self._loop.time() - IDLE_S)
         if self._is_paused:
@@ -95,7 +95,7 @@ class Relay:
             return
         self._tasks.create_task(self._relay_connection(near, client), name="connection")
 
-    async def _relay_connection(self, near: socket.socket, client: End) -> None:
+    async def _relay_connection(self, near: socket.socket, client: Endpoint) -> None:
         """Copy in both directions until both are closed. An error on one side becomes a reset on the other."""
         with ExitStack() as closing:
             sockets = [closing.enter_context(near)]
@@ -136,7 +136,7 @@ class Relay:
             self._expire(0)
             far.send(data)
 
-    def _forward_reply(self, far: socket.socket, client: End, hop: Hop, info: bytes) -> None:
+    def _forward_reply(self, far: socket.socket, client: Endpoint, hop: Hop, info: bytes) -> None:
         """Send a server's datagram to its client, from the address in ``info``, to which the client had sent."""
         self._flows[client, hop] = self._flows.pop((client, hop))[0], self._loop.time()
         with suppress(OSError):

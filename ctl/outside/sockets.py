@@ -12,7 +12,7 @@ from contextlib import suppress
 from socket import IPPROTO_TCP, IPPROTO_UDP
 from typing import Any, TypeVar
 
-from cri_runtime.network.hostports import mapped
+from cri_runtime.network.hostports import list_host_ports
 from ctl.outside.plan import ANY, Port
 from knarr.linux.firewall.kernel import NFNLGRP_NFTABLES
 from knarr.linux.netlink import NETLINK_NETFILTER, NLM_F_DUMP, Netlink, Request, parse_attrs
@@ -28,7 +28,7 @@ MAPPED = bytes(10) + b"\xff\xff"
 T = TypeVar("T")
 
 
-class Side:
+class NetworkNamespace:
     """A network namespace. A thread lives in it and opens the sockets, which any thread can then use."""
 
     def __init__(self, enter: Callable[[], None] | None = None) -> None:
@@ -72,7 +72,7 @@ def _ipv4_of(message: bytes) -> str:
     return "" if any(address) or parse_attrs(message[72:]).get(INET_DIAG_SKV6ONLY) == b"\1" else ANY
 
 
-class Published:
+class HostPorts:
     """The host ports of pods and containers. They have no sockets: they are entries of the runtime's maps."""
 
     def __init__(self) -> None:
@@ -97,6 +97,6 @@ class Published:
         return self._ports
 
     def _read(self) -> Iterator[Port]:
-        for port in mapped(self._kernel):
+        for port in list_host_ports(self._kernel):
             if port.protocol in STATES:
                 yield Port(port.protocol, port.host_ip or ANY, port.host_port)

@@ -17,7 +17,7 @@ REPORT = "outside.json"
 RESTARTS = "outside-restarts.json"
 """The file in which the monitor records the forwarder's last exit."""
 MONITOR = Path(__file__).with_name("monitor.py")
-PATIENCE_S = 3.0
+TIMEOUT_S = 3.0
 ATTEMPTS, RETRY_S = 5, 0.25
 """The monitor needs a moment to notice that a forwarder has exited."""
 
@@ -62,7 +62,7 @@ def forwarded_ports(directory: Path) -> list[dict[str, str]]:
 
 def is_forwarded(directory: Path, endpoint: str) -> bool:
     """Whether the report in ``directory`` has the host's ``HOST:PORT``. Wait for that, since the port may be new."""
-    deadline = time.monotonic() + PATIENCE_S
+    deadline = time.monotonic() + TIMEOUT_S
     with suppress(OSError):
         while time.monotonic() < deadline:
             if any(port["machine"] == endpoint for port in json.loads((directory / REPORT).read_text())["ports"]):

@@ -60,7 +60,7 @@ def selectors(function: Function) -> Function:
 
 def filenames(function: Function) -> Function:
     """Add ``-f`` (repeatable), ``-R`` and ``-k``. The value of ``-k`` becomes one of ``files``, see
-    :func:`ctl.command.named_files`."""
+    :func:`ctl.command.resolve_files`."""
     files = cli.option(
         "-f",
         "--filename",
@@ -166,7 +166,7 @@ def implied_validation(function: Function) -> Function:
     )(function)
 
 
-def saving(function: Function) -> Function:
+def save_config(function: Function) -> Function:
     """Add ``--save-config``."""
     return cli.option(
         "--save-config", "saves", is_flag=True, help="Save the manifest in an annotation, as 'ctl apply' does."

@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 
-SHOWN_OF_GROUP = 5
+GROUP_EXAMPLES_MAX = 5
 """The maximum number of examples on a group's help page."""
 
 EXAMPLES = """
@@ -223,7 +223,7 @@ def examples_of(path: Sequence[str], subcommands: Sequence[str] = (), is_command
     if is_command:
         return [f"ctl {line}" for line, rest in below if not rest or rest[0] not in subcommands]
     first = {rest[0]: line for line, rest in reversed(below)}
-    return [f"ctl {line}" for line, _ in below if line in first.values()][:SHOWN_OF_GROUP]
+    return [f"ctl {line}" for line, _ in below if line in first.values()][:GROUP_EXAMPLES_MAX]
 
 
 def _is_below(line: str, path: Sequence[str]) -> bool:

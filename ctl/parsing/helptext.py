@@ -14,7 +14,7 @@ Sections = Mapping[str, Mapping[str, tuple[str, str]]]
 """The headings of the main help page, and below each the commands, with their location and a one-line description."""
 
 
-def page_of(root: Group, path: Sequence[str], sections: Sections) -> str:
+def help_page(root: Group, path: Sequence[str], sections: Sections) -> str:
     """The help of the command that ``path`` leads to, without the program's name; empty for the program itself."""
     settings: dict[str, Any] = {"help_option_names": ["-h", "--help"]}
     context = click.Context(_Page(root, "ctl", sections), info_name="ctl", **settings)

@@ -46,7 +46,7 @@ def _seconds_ago(text: str) -> float:
     return sum(float(number or 1) * UNITS[unit.lower()] for number, unit in parts)
 
 
-def local(text: str, now: datetime) -> str:
+def format_local(text: str, now: datetime) -> str:
     """Format an RFC 3339 time in the user's time zone, without the date if it is today."""
     if not text:
         return "<unknown>"

@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 Names = dict[str, tuple[Parameter, bool | None]]
 """The option that has this name, and the value that the name sets. None: the value follows the name."""
-Given = dict[Parameter, list[str | bool]]
+RawValues = dict[Parameter, list[str | bool]]
 """The values that the command line has for each parameter."""
 
 HELP = Parameter("option", ("-h", "--help"), {"is_flag": True})
@@ -43,7 +43,7 @@ class UnknownOption(UsageError):
         self.name = name
 
 
-class HelpWanted(Exception):
+class HelpRequested(Exception):
     """The command line asks for the help of the command that ``path`` leads to."""
 
     def __init__(self, *path: str) -> None:
@@ -66,7 +66,7 @@ def read(root: Group, words: Sequence[str], context_of: Callable[..., Any]) -> t
             if command.alone and not rest:
                 return command.alone, context, _values(command.parameters, raw, ())
             if not rest:
-                raise HelpWanted
+                raise HelpRequested
             _enter(command, root, context, raw, rest[0])
             command = _find(command, rest[0], path)
             context.command_path = path
@@ -78,11 +78,11 @@ def read(root: Group, words: Sequence[str], context_of: Callable[..., Any]) -> t
         return command, context, _values(command.parameters, raw, rest)
     except UsageError as err:
         raise _with_hint(err, command, path) from None
-    except HelpWanted:
-        raise HelpWanted(*path) from None
+    except HelpRequested:
+        raise HelpRequested(*path) from None
 
 
-def _enter(group: Group, root: Group, context: Any, raw: Given, name: str) -> None:
+def _enter(group: Group, root: Group, context: Any, raw: RawValues, name: str) -> None:
     """Process the options of a group that precede the command ``name``."""
     if group.begin:
         group.begin(context, **_values(group.parameters, raw, ()))
@@ -147,13 +147,13 @@ def _names(parameters: Iterable[Parameter]) -> Names:
     return names
 
 
-def _split(parameters: Iterable[Parameter], words: Iterable[str], options_first: bool) -> tuple[Given, list[str]]:
+def _split(parameters: Iterable[Parameter], words: Iterable[str], options_first: bool) -> tuple[RawValues, list[str]]:
     """Separate the options from the other words. ``options_first``: the first other word ends the options.
 
     Raises UsageError, HelpWanted.
     """
     names = _names([HELP, *parameters])
-    raw: Given = {}
+    raw: RawValues = {}
     others: list[str] = []
     remaining = [*words]
     while remaining:
@@ -163,7 +163,7 @@ def _split(parameters: Iterable[Parameter], words: Iterable[str], options_first:
         if word.startswith("-") and word != "-":
             option, value = _take(names, word, remaining)
             if option is HELP:
-                raise HelpWanted
+                raise HelpRequested
             if isinstance(option, Ignored):
                 echo(f"Warning: {option.names[0]} has no effect in ctl", err=True)
             raw.setdefault(option, []).append(value)
@@ -195,14 +195,14 @@ def _take(names: Names, word: str, remaining: list[str]) -> tuple[Parameter, str
 
 def _next_value(option: Parameter, name: str, remaining: list[str]) -> str:
     """The value of an option that ends its word."""
-    if "flag_value" in option.attributes and not (remaining and _fits(option, remaining[0])):
+    if "flag_value" in option.attributes and not (remaining and _is_valid_value(option, remaining[0])):
         return str(option.attributes["flag_value"])
     if not remaining:
         raise UsageError(f"Option '{name}' requires an argument")
     return remaining.pop(0)
 
 
-def _fits(option: Parameter, text: str) -> bool:
+def _is_valid_value(option: Parameter, text: str) -> bool:
     """Whether the text is a valid value for an option whose value is optional. If not, it is an argument."""
     try:
         _convert(option, text)
@@ -211,7 +211,7 @@ def _fits(option: Parameter, text: str) -> bool:
     return True
 
 
-def _values(parameters: Sequence[Parameter], raw: Given, words: Iterable[str]) -> dict[str, Any]:
+def _values(parameters: Sequence[Parameter], raw: RawValues, words: Iterable[str]) -> dict[str, Any]:
     """The values of all parameters, by name. Arguments take theirs from ``words``, each as many as it may."""
     values, remaining = {}, [*words]
     for parameter in parameters:

@@ -7,7 +7,7 @@ from typing import Any
 
 from control.answers.documents import json_text, list_of, to_yaml
 from control.api.codec import to_json
-from control.api.encode import neat
+from control.api.encode import without_managed_fields
 from control.api.kinds import by_message
 from ctl.console.reading import read_text
 from ctl.errors import CtlError
@@ -22,7 +22,7 @@ EXAMPLES = {
     "custom-columns": "N:.x",
 }
 """Formats that need an argument, each with an example."""
-SAME = {"template": "go-template", "templatefile": "go-template-file"}
+ALIASES = {"template": "go-template", "templatefile": "go-template-file"}
 """Aliases of formats."""
 DOCUMENTS = ("yaml", "kyaml", "json")
 """Formats with all fields."""
@@ -50,7 +50,7 @@ class Output:
 def parse_output(text: str) -> Output:
     """Read a ``-o``. Raises CtlError for an unknown form or a missing argument."""
     form, equals, argument = text.partition("=")
-    form, owners = SAME.get(form, form), getattr(text, "owners", False)
+    form, owners = ALIASES.get(form, form), getattr(text, "owners", False)
     if form in ("", "wide", "name", *DOCUMENTS) and not equals:
         return Output(form, owners=owners)
     if form in EXAMPLES:
@@ -81,7 +81,9 @@ def format_objects(output: Output, objects: Sequence[Any], as_list: bool, header
 
 def document_of(output: Output, obj: Any) -> dict[str, Any]:
     """The JSON object to print. Like kubectl, only whole documents omit managedFields; templates can select them."""
-    return neat(obj) if output.form in ("json", "yaml", "kyaml") and not output.owners else to_json(obj)
+    return (
+        without_managed_fields(obj) if output.form in ("json", "yaml", "kyaml") and not output.owners else to_json(obj)
+    )
 
 
 def format_document(output: Output, document: Any, headers: bool = True) -> str:

@@ -24,7 +24,7 @@ def table(rows: Sequence[Sequence[str]]) -> str:
     return "".join("".join([*(c.ljust(w) for c, w in zip(r, widths, strict=False)), r[-1]]) + "\n" for r in rows)
 
 
-def shown(rows: Sequence[Mapping[str, Any]], form: str, columns: Mapping[str, str]) -> str:
+def format_rows(rows: Sequence[Mapping[str, Any]], form: str, columns: Mapping[str, str]) -> str:
     """The rows in the format ``form``: JSON lines, a template rendered for each row, or a table. The columns of the
     table are those of its template, else ``columns`` (headings by name).
 

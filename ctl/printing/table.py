@@ -22,7 +22,7 @@ def render(header: Sequence[str], rows: Sequence[Sequence[str]]) -> str:
     return "".join(line + "\n" for line in align(lines, GAP))
 
 
-class Growing:
+class StreamingTable:
     """A table to which rows are added after it was printed. They are aligned with its first rows."""
 
     def __init__(self) -> None:

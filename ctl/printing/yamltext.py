@@ -1,5 +1,5 @@
 """Prints YAML like kubectl, see ``control.answers.yamltext``."""
 
-from control.answers.yamltext import dump, in_order
+from control.answers.yamltext import dump, sort_keys
 
-__all__ = ["dump", "in_order"]
+__all__ = ["dump", "sort_keys"]

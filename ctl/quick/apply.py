@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from ctl.parsing import cli
 from ctl.parsing.flags import deletion, dry_run, filenames, output, validation
-from ctl.quick.server import in_general, server_of, uses_only
+from ctl.quick.server import fallback, server_of, uses_only
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -37,7 +37,7 @@ if TYPE_CHECKING:
 def from_files(context: Context, **values: Any) -> None:
     """Create or update objects from a file."""
     if not _try_fast_path(context, values):
-        in_general(context, "apply", values)
+        fallback(context, "apply", values)
 
 
 apply = cli.Group(

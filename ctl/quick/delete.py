@@ -6,7 +6,7 @@ from ctl.connecting.access import has_more_servers
 from ctl.errors import CtlError
 from ctl.parsing import cli
 from ctl.parsing.flags import CASCADES, all_namespaces, dry_run, selection
-from ctl.quick.server import in_general, server_of, split, uses_only, wanted_of
+from ctl.quick.server import fallback, server_of, split, to_targets, uses_only
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -44,7 +44,7 @@ FAST_SELECTORS = ("selector", "field_selector", "everything", "all_namespaces")
 def delete(context: Context, **values: Any) -> None:
     """Delete objects: 'ctl delete pod x y', 'ctl delete rc/x svc/y', 'ctl delete pods -l app=x'."""
     if not _try_fast_path(context, values):
-        in_general(context, "delete", values)
+        fallback(context, "delete", values)
 
 
 def _try_fast_path(context: Context, values: dict[str, Any]) -> bool:
@@ -70,7 +70,7 @@ def _try_fast_path(context: Context, values: dict[str, Any]) -> bool:
     if texts is None:
         return False
     request = server.messages.RemoveRequest(
-        wanted=wanted_of(server, values["resources"]),
+        wanted=to_targets(server, values["resources"]),
         manifests=texts,
         namespace="" if values["all_namespaces"] else server.namespace,
         is_namespace_given=context.namespace is not None,

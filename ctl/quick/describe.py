@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from ctl.parsing import cli
 from ctl.parsing.flags import all_namespaces, filenames, selectors
-from ctl.quick.server import in_general, server_of, split, uses_only, wanted_of
+from ctl.quick.server import fallback, server_of, split, to_targets, uses_only
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -27,7 +27,7 @@ FAST_OPTIONS = ("all_namespaces", "selector", "field_selector")
 def describe(context: Context, **values: Any) -> None:
     """Show details of objects: 'ctl describe pod x', 'ctl describe nodes', 'ctl describe rc/kubia svc/web'."""
     if not _try_fast_path(context, values):
-        in_general(context, "describe", values)
+        fallback(context, "describe", values)
 
 
 def _try_fast_path(context: Context, values: dict[str, Any]) -> bool:
@@ -43,7 +43,7 @@ def _try_fast_path(context: Context, values: dict[str, Any]) -> bool:
         return False
     namespace = "" if values["all_namespaces"] else server.namespace
     request = server.messages.DescribeRequest(
-        wanted=wanted_of(server, values["resources"]),
+        wanted=to_targets(server, values["resources"]),
         namespace=namespace,
         label_selector=values["selector"],
         field_selector=values["field_selector"],

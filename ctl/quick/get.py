@@ -5,8 +5,8 @@ from __future__ import annotations
 from ctl.connecting.access import has_more_servers
 from ctl.parsing import cli
 from ctl.parsing.flags import FORMATS, all_namespaces, filenames, output, selectors
-from ctl.printing.table import Growing, render
-from ctl.quick.server import DETAILS, in_general, server_of, split, uses_only, wanted_of
+from ctl.printing.table import StreamingTable, render
+from ctl.quick.server import DETAILS, fallback, server_of, split, to_targets, uses_only
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -20,7 +20,7 @@ FAST_TABLE_OPTIONS = ("watch", "watch_only", "show_labels", "label_columns", "sh
 """The options that it implements only for tables."""
 DOCUMENTS = ("yaml", "json", "name")
 """The output formats that the server renders."""
-PATIENCE_S, PAUSE_S = 3.0, 0.1
+RECONNECT_TIMEOUT_S, RETRY_INTERVAL_S = 3.0, 0.1
 """How long a watch waits for an unreachable server, and the interval between retries."""
 TEMPLATES = ("jsonpath", "custom-columns", "go-template")
 """The formats that ctl renders from the objects' JSON."""
@@ -49,7 +49,7 @@ TEMPLATES = ("jsonpath", "custom-columns", "go-template")
 def get(context: Context, **values: Any) -> None:
     """Display objects: 'ctl get pods', 'ctl get rc,svc -o wide', 'ctl get pod/x -o yaml', 'ctl get all -A'."""
     if not _try_fast_path(context, values):
-        in_general(context, "get", values)
+        fallback(context, "get", values)
 
 
 def _try_fast_path(context: Context, values: dict[str, Any]) -> bool:
@@ -78,7 +78,7 @@ def _try_fast_path(context: Context, values: dict[str, Any]) -> bool:
     response = server.ask(
         "Documents",
         server.messages.DocumentsRequest(
-            wanted=wanted_of(server, values["resources"]),
+            wanted=to_targets(server, values["resources"]),
             namespace=server.namespace,
             label_selector=values["selector"],
             field_selector=values["field_selector"],
@@ -115,7 +115,7 @@ def _print_tables(server: Any, values: dict[str, Any]) -> bool:
 
 def _request(server: Any, values: dict[str, Any], **fields: Any) -> Any:
     return server.messages.TablesRequest(
-        wanted=wanted_of(server, values["resources"]),
+        wanted=to_targets(server, values["resources"]),
         namespace=server.namespace,
         label_selector=values["selector"],
         field_selector=values["field_selector"],
@@ -143,7 +143,7 @@ def _watch(server: Any, values: dict[str, Any]) -> bool:
 
     from knarr.rpc.calls import CallFailed
 
-    printer, version, failed_at = Growing(), "", 0.0
+    printer, version, failed_at = StreamingTable(), "", 0.0
     while True:
         request = _request(server, values, only_changes=values["watch_only"], resource_version=version)
         try:
@@ -155,6 +155,6 @@ def _watch(server: Any, values: dict[str, Any]) -> bool:
             if not version:
                 return False
             failed_at = failed_at or time.monotonic()
-            if DETAILS in err.metadata or time.monotonic() - failed_at > PATIENCE_S:
+            if DETAILS in err.metadata or time.monotonic() - failed_at > RECONNECT_TIMEOUT_S:
                 raise server.error(err) from err
-            time.sleep(PAUSE_S)
+            time.sleep(RETRY_INTERVAL_S)

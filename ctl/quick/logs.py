@@ -5,7 +5,7 @@ from __future__ import annotations
 from ctl.connecting.access import has_more_servers
 from ctl.console.writing import write_all
 from ctl.parsing import cli
-from ctl.quick.server import NotDone, in_general, server_of, uses_only
+from ctl.quick.server import FallbackNeeded, fallback, server_of, uses_only
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -38,7 +38,7 @@ FAST_OPTIONS = ("container", "follow", "previous", "timestamps", "tail", "limit_
 def logs(context: Context, **values: Any) -> None:
     """Print a container's log: 'ctl logs POD', 'ctl logs -f rc/kubia', 'ctl logs -l run=kubia --prefix'."""
     if not _try_fast_path(context, values):
-        in_general(context, "logs", values)
+        fallback(context, "logs", values)
 
 
 def _try_fast_path(context: Context, values: dict[str, Any]) -> bool:
@@ -72,6 +72,6 @@ def _try_fast_path(context: Context, values: dict[str, Any]) -> bool:
                 write_all(STDOUT, chunk.data)
         else:  # a slow reader, such as a pager, could otherwise exceed the server's timeout
             write_all(STDOUT, b"".join([chunk.data for chunk in chunks]))
-    except NotDone:
+    except FallbackNeeded:
         return False
     return True

@@ -56,7 +56,7 @@ class Server:
                 yield response
         except CallFailed as err:
             if not has_started and (err.is_unsent or err.code == "UNIMPLEMENTED" or DETAILS in err.metadata):
-                raise NotDone from err
+                raise FallbackNeeded from err
             raise self.error(err) from err
 
     def say(self, method: str, request: Any) -> bool:
@@ -68,7 +68,7 @@ class Server:
                 failed |= output.failed
                 cli.echo(output.err, nl=False, err=True)
                 cli.echo(output.out, nl=False)
-        except NotDone:
+        except FallbackNeeded:
             return False
         if failed:
             from ctl.errors import Failure
@@ -87,7 +87,7 @@ class Server:
         )
         trace = os.urandom(16).hex()
         call = getattr(service, method)(request, (("traceparent", f"00-{trace}-{trace[:15]}1-01"),), timeout_s)
-        yield from call.each()
+        yield from call.iter_messages()
         service.close()
 
     def error(self, err: CallFailed) -> Exception:
@@ -97,7 +97,7 @@ class Server:
         return to_api_error(err, self.address)
 
 
-class NotDone(Exception):
+class FallbackNeeded(Exception):
     """The server has not done the work, so ctl must fall back to the full path."""
 
 
@@ -126,17 +126,17 @@ def server_of(context: Context, file: str = "answers") -> Server | None:
     access = None if has_more else access_of(context)
     if access is None:
         return None
-    from knarr.rpc.plain import contract
+    from knarr.rpc.plain import load_protos
 
     name = f"protos.knarr.{file}_plain_pb2"
     tables = __import__(name, fromlist=["MESSAGES"])
     try:
-        return Server(access, context.namespace or access.namespace, contract(tables))
+        return Server(access, context.namespace or access.namespace, load_protos(tables))
     except (OSError, AttributeError):
         return None
 
 
-def wanted_of(server: Server, words: Sequence[str]) -> list[Any]:
+def to_targets(server: Server, words: Sequence[str]) -> list[Any]:
     """``[po a b]``, ``[po/a svc/b]``, ``[po,svc]`` as types with names. Empty if the words have no such form."""
     return [server.messages.Wanted(type=name, names=names) for name, names in split(words)]
 
@@ -150,7 +150,7 @@ def split(words: Sequence[str]) -> list[tuple[str, Sequence[str]]]:
     return [(pair[0], pair[1:]) for pair in pairs] if all(len(pair) == 2 and all(pair) for pair in pairs) else []
 
 
-def in_general(context: Context, module: str, values: dict[str, Any], **attributes: Any) -> None:
+def fallback(context: Context, module: str, values: dict[str, Any], **attributes: Any) -> None:
     """Run the full path of a command, which is the function ``module`` in the module ``ctl.verbs.<module>``."""
     from ctl.command import cluster_command
 

@@ -11,13 +11,13 @@ from knarr.linux import compat
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from ctl.supervisor.part import Part
+    from ctl.supervisor.part import ComponentSpec
 
 TAIL_BYTES = 4096
 LINE_CHARS_MAX = 160
 
 
-def writable(log: str) -> str:
+def writable_log(log: str) -> str:
     """``log``, if it can be opened or created, else /dev/null. A process without a log is better than none."""
     try:
         os.close(os.open(log, os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_CLOEXEC, 0o644))
@@ -26,14 +26,14 @@ def writable(log: str) -> str:
     return log
 
 
-def spawn(part: Part) -> int:
+def spawn(part: ComponentSpec) -> int:
     """Start a component in its own session, with output appended to its log. Returns its pid. Raises OSError."""
     return compat.spawn_session(
         part.argv,
         part.env,
         file_actions=[
             (os.POSIX_SPAWN_OPEN, 0, "/dev/null", os.O_RDONLY, 0),
-            (os.POSIX_SPAWN_OPEN, 1, writable(part.log), os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o644),
+            (os.POSIX_SPAWN_OPEN, 1, writable_log(part.log), os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o644),
             (os.POSIX_SPAWN_DUP2, 1, 2),
         ],
         setsigdef=[signal.SIGPIPE, signal.SIGXFSZ],  # Python ignores these, and the component would inherit that
@@ -101,7 +101,7 @@ def size_of(log: str) -> int:
         return 0
 
 
-def newest(directory: str, suffix: str) -> float:
+def newest_mtime(directory: str, suffix: str) -> float:
     """When the newest file with this suffix was written, in seconds since 1970; 0 when there is none."""
     try:
         with os.scandir(directory) as files:

@@ -11,12 +11,12 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
     from typing import Any
 
-LOOK_S = 3.0
+CHECK_INTERVAL_S = 3.0
 RETRY_S_MIN, RETRY_S_MAX = 5.0, 120.0
 """The pause before the program runs again for the same change. It doubles each time."""
 
 
-class Follower:
+class AddressWatcher:
     """``check`` is due at ``check_at``. ``reap(pid, then)`` calls ``then`` when a child process has exited."""
 
     def __init__(self, reap: Callable[[int, Callable[[], None]], None]) -> None:
@@ -39,7 +39,7 @@ class Follower:
 
     def check(self, now: float) -> None:
         """Start the program if something has changed. Raises OSError."""
-        self.check_at = now + LOOK_S
+        self.check_at = now + CHECK_INTERVAL_S
         if self._pid:
             self._runs_at = max(self._runs_at, now + self._pause_s / 2)
             return

@@ -8,7 +8,7 @@ import os
 import signal
 from contextlib import suppress
 
-from ctl.supervisor.children import writable
+from ctl.supervisor.children import writable_log
 from knarr.linux import compat
 
 TYPE_CHECKING = False
@@ -16,9 +16,9 @@ if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
     from typing import Any
 
-    from ctl.supervisor.part import Part
+    from ctl.supervisor.part import ComponentSpec
 
-ANSWER_BYTES_MAX = 1 << 12
+RESPONSE_BYTES_MAX = 1 << 12
 
 
 class ForkServer:
@@ -39,15 +39,15 @@ class ForkServer:
         self.is_ready = self._receive() is not None
         return self.is_ready
 
-    def suits(self, argv: Sequence[str], env: Mapping[str, str]) -> bool:
+    def is_compatible(self, argv: Sequence[str], env: Mapping[str, str]) -> bool:
         """Whether a new interpreter with this command line and environment would start in the same way."""
         return self.is_ready and argv[:3] == self.argv[:3] and env == self.env
 
-    def start(self, part: Part) -> int:
+    def start(self, part: ComponentSpec) -> int:
         """Start a component. Returns its pid; 0 if that is not possible here."""
-        if not self.suits(part.argv, part.env):
+        if not self.is_compatible(part.argv, part.env):
             return 0
-        response = self._request({"argv": part.argv, "log": writable(part.log)})
+        response = self._request({"argv": part.argv, "log": writable_log(part.log)})
         return int(response["pid"]) if response else 0
 
     def reap(self, pid: int) -> int | None:
@@ -72,7 +72,7 @@ class ForkServer:
 
     def _receive(self) -> dict[str, Any] | None:
         with suppress(OSError):
-            if response := self.connection.recv(ANSWER_BYTES_MAX):
+            if response := self.connection.recv(RESPONSE_BYTES_MAX):
                 return dict(json.loads(response))
         self.is_ready = False
         return None

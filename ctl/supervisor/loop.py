@@ -18,11 +18,11 @@ import time
 from contextlib import suppress
 
 from ctl.supervisor import children, logs, probe, rules
-from ctl.supervisor.follower import Follower
+from ctl.supervisor.follower import AddressWatcher
 from ctl.supervisor.forks import ForkServer
-from ctl.supervisor.part import Part, end_of, reason_of
+from ctl.supervisor.part import ComponentSpec, describe_exit, exit_reason
 from ctl.supervisor.renewer import Renewer
-from ctl.supervisor.state import Child, Request, unknown
+from ctl.supervisor.state import Child, Request, unknown_status
 from knarr.linux import compat
 
 TYPE_CHECKING = False
@@ -32,8 +32,8 @@ if TYPE_CHECKING:
 
 LOGS_INTERVAL_S = 10.0
 PROBE_INTERVAL_S = 120.0
-BACKUP_LOOK_S = 900.0
-NEWS_DELAY_S = 5.0
+BACKUP_CHECK_INTERVAL_S = 900.0
+EVENT_DELAY_S = 5.0
 """How long to wait before restarts are recorded as events: more may follow, and the host may become less busy."""
 NEVER = float("inf")
 NEEDS_INTERVAL_S = 0.2
@@ -43,19 +43,19 @@ RETRY_S = 1.0
 """The pause after an unexpected failure, whose cause may persist."""
 
 
-def say(level: str, text: str) -> None:
+def write_log(level: str, text: str) -> None:
     """Write a line to the supervisor's log, in the format of the components' logs. On a full disk it is lost."""
     stamp = time.strftime("%Y-%m-%dT%H:%M:%S", time.gmtime())
     with suppress(OSError):
         os.write(2, os.fsencode(f"{stamp}.{int(time.time() % 1 * 1000):03d}Z {level} supervisor {text}\n"))
 
 
-def attempt(work: Callable[[], None]) -> None:
+def call_safely(work: Callable[[], None]) -> None:
     """Call ``work``, and log a failure. The supervisor continues, because nothing would restart it."""
     try:
         work()
     except Exception as err:
-        say("ERROR", f"continues after a failure: {err!r}")
+        write_log("ERROR", f"continues after a failure: {err!r}")
         time.sleep(RETRY_S)
 
 
@@ -89,11 +89,11 @@ class Supervisor:
         self.backup_argv: list[str] = []
         """The program that adds one; none on a host without a store."""
         self.backup_env: Mapping[str, str] = {}
-        self.backup_at = time.monotonic() + BACKUP_LOOK_S
+        self.backup_at = time.monotonic() + BACKUP_CHECK_INTERVAL_S
         self.probe_check_at = NEVER
         """When to check for responses to probes."""
-        self.address_watcher = Follower(self.reap)
-        self.renewer = Renewer(self.wait, lambda text: say("ERROR", text))
+        self.address_watcher = AddressWatcher(self.reap)
+        self.renewer = Renewer(self.wait, lambda text: write_log("ERROR", text))
         self.slowness = 1.0
         """See ``rules.slowness``."""
         self.forks: ForkServer | None = None
@@ -113,8 +113,8 @@ class Supervisor:
             wait_s = max(0.0, min(self.due_times()) - time.monotonic())
             for fd, _ in self.poll.poll(wait_s * 1000 + 1):
                 if fd in self.handlers:
-                    attempt(self.handlers[fd])
-            attempt(lambda: self.run_timers(time.monotonic()))
+                    call_safely(self.handlers[fd])
+            call_safely(lambda: self.run_timers(time.monotonic()))
 
     def on(self, fd: int, handler: Callable[[], None]) -> None:
         """Call ``handler`` whenever ``fd`` is readable."""
@@ -156,7 +156,7 @@ class Supervisor:
             self.events_at = NEVER
             self.record_events()
         if self.backup_at <= now:
-            self.backup_at = now + BACKUP_LOOK_S
+            self.backup_at = now + BACKUP_CHECK_INTERVAL_S
             self.back_up()
         if self.address_watcher.check_at <= now:
             self.address_watcher.check(now)
@@ -192,7 +192,7 @@ class Supervisor:
     def rotate(self) -> None:
         """Rotate the logs that have become too large. Exits if the cluster was deleted."""
         if not os.path.isdir(self.run):  # noqa: PTH112
-            say("WARNING", f"{self.run} is gone: exiting")
+            write_log("WARNING", f"{self.run} is gone: exiting")
             sys.exit(0)
         all_logs = (self.log, *(child.part.log for child in self.children.values()))
         large = [log for log in all_logs if children.size_of(log) > self.log_bytes_max]
@@ -201,7 +201,7 @@ class Supervisor:
         try:
             pid = os.fork()  # versions without rotation left logs of any size, and to copy them may take minutes
         except OSError as err:
-            say("WARNING", f"cannot rotate logs: {err}")
+            write_log("WARNING", f"cannot rotate logs: {err}")
             return
         if pid == 0:
             self.rotate_all(large)
@@ -216,7 +216,7 @@ class Supervisor:
                 try:
                     logs.rotate(log, self.log_bytes_max, self.log_files)
                 except OSError as err:
-                    say("WARNING", f"cannot rotate {log}: {err}")
+                    write_log("WARNING", f"cannot rotate {log}: {err}")
         finally:
             os._exit(0)
 
@@ -242,11 +242,11 @@ class Supervisor:
         try:
             self.reap(os.posix_spawn(self.events_argv[0], [*self.events_argv, *events], self.events_env))
         except OSError as err:
-            say("WARNING", f"cannot record events for restarts: {err}")
+            write_log("WARNING", f"cannot record events for restarts: {err}")
 
     def back_up(self) -> None:
         """Start the program that writes a backup, if the newest one is old enough."""
-        if self.backup_argv and rules.is_backup_due(time.time() - children.newest(self.backups, ".tar")):
+        if self.backup_argv and rules.is_backup_due(time.time() - children.newest_mtime(self.backups, ".tar")):
             self.reap(os.posix_spawn(self.backup_argv[0], self.backup_argv, self.backup_env))
 
     # -- components ------------------------------------------------------------------------------------------------
@@ -263,7 +263,7 @@ class Supervisor:
         try:
             children.write_pid(child.part.pid_file, pid)
         except OSError as err:  # perhaps the disk is full; ctl also finds components by their command lines
-            say("WARNING", f"cannot record the pid of {child.part.name}: {err}")
+            write_log("WARNING", f"cannot record the pid of {child.part.name}: {err}")
 
     def watch(self, child: Child, pid: int, reap: Callable[[int], int | None]) -> None:
         """Watch the process ``pid`` of a component for its exit. Raises ProcessLookupError."""
@@ -281,10 +281,10 @@ class Supervisor:
         except OSError as err:
             self.handle_failure(child, f"cannot be started: {err}", 0.0)
         else:
-            say("INFO", f"{child.part.name} was restarted (pid {child.pid})")
+            write_log("INFO", f"{child.part.name} was restarted (pid {child.pid})")
             self.events.append(f"{child.part.name} {child.reason}, and was restarted")
             self.events_env = child.part.env
-            self.events_at = time.monotonic() + NEWS_DELAY_S
+            self.events_at = time.monotonic() + EVENT_DELAY_S
 
     def handle_exit(self, child: Child) -> None:
         """Respond to the request that waits for a component's exit, or schedule its next start."""
@@ -293,7 +293,7 @@ class Supervisor:
         self.cancel_probe(child)
         status = child.reap(child.pid)
         code = None if status is None else os.waitstatus_to_exitcode(status)
-        outcome = child.kill_reason or ("exited with an unknown code" if code is None else end_of(code))
+        outcome = child.kill_reason or ("exited with an unknown code" if code is None else describe_exit(code))
         child.pid, child.pidfd = 0, -1
         if child.watcher is not None:
             child.watcher.respond({"ended": outcome})
@@ -301,13 +301,13 @@ class Supervisor:
             del self.children[child.part.name]
             return
         last_line = children.last_line(child.part.log, child.log_size)
-        self.handle_failure(child, reason_of(outcome, code, last_line), time.monotonic() - child.started_at)
+        self.handle_failure(child, exit_reason(outcome, code, last_line), time.monotonic() - child.started_at)
 
     def handle_failure(self, child: Child, reason: str, ran_s: float) -> None:
         """Record why a component is not running, and schedule its next start."""
         child.reason, child.ended_at = reason, time.time()
         child.failures = rules.failures_after(child.failures, ran_s)
-        say("WARNING", f"{child.part.name} {reason}")
+        write_log("WARNING", f"{child.part.name} {reason}")
         self.schedule_start(child)
 
     def schedule_start(self, child: Child) -> None:
@@ -321,7 +321,7 @@ class Supervisor:
         """Probe all running components."""
         for child in self.children.values():
             if child.pid and child.is_kept and child.pending_probe is None and self.restart:
-                child.pending_probe = probe.Question(child.part, child.pid)
+                child.pending_probe = probe.LivenessProbe(child.part, child.pid)
                 self.probe_check_at = now + probe.CHECK_INTERVAL_S
 
     def check_probes(self, now: float) -> None:
@@ -395,7 +395,7 @@ class Supervisor:
         or has exited."""
         argv, env = message["argv"], message["env"]
         if self.forks is not None:
-            if self.forks.argv == argv and self.forks.suits(argv, env):
+            if self.forks.argv == argv and self.forks.is_compatible(argv, env):
                 request.respond({})
                 return False
             self.off(self.forks.connection.fileno())
@@ -413,7 +413,7 @@ class Supervisor:
 
     def do_start(self, request: Request, message: dict[str, Any]) -> bool:
         """Start a component now, unless it is running, and report its exit."""
-        part = Part(message["part"])
+        part = ComponentSpec(message["part"])
         child = self.children.setdefault(part.name, Child(part))
         if not child.pid:
             child.part = part
@@ -446,7 +446,7 @@ class Supervisor:
                 if not child.pid:
                     del self.children[name]
         for name, spec in parts.items():
-            part = Part(spec)
+            part = ComponentSpec(spec)
             child = self.children.setdefault(name, Child(part))
             child.is_kept = True
             part.env = child.part.env
@@ -459,7 +459,7 @@ class Supervisor:
     def adopt(self, child: Child, pid: int, started_ticks: int) -> None:
         """Watch a component that another process has started."""
         try:
-            self.watch(child, pid, unknown)
+            self.watch(child, pid, unknown_status)
         except OSError:
             self.schedule_start(child)
             return
@@ -511,7 +511,7 @@ def main(run: str, log: str) -> None:
         fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except BlockingIOError:
         sys.exit(f"error: another supervisor has {run}")
-    output = os.open(children.writable(log), os.O_WRONLY | os.O_APPEND | os.O_CLOEXEC)
+    output = os.open(children.writable_log(log), os.O_WRONLY | os.O_APPEND | os.O_CLOEXEC)
     os.dup2(output, 1)
     os.dup2(output, 2)
     with suppress(OSError):  # the disk is full; ctl also finds the supervisor by its command line

@@ -12,7 +12,7 @@ if TYPE_CHECKING:
     from typing import Any
 
 
-class Part:
+class ComponentSpec:
     """A component to run: its command line and environment, its log, and how to probe it.
 
     ``needs`` are the names of components that must listen before it is started.
@@ -36,11 +36,11 @@ class Part:
         self.backoff_max_s: float = fields.get("backoff_max_s", BACKOFF_MAX_S)
 
 
-ON_PURPOSE = (0, -signal.SIGKILL, -signal.SIGTERM, -signal.SIGINT)
+INTENTIONAL_EXIT_CODES = (0, -signal.SIGKILL, -signal.SIGTERM, -signal.SIGINT)
 """Exit codes of a process that was stopped on purpose."""
 
 
-def end_of(code: int) -> str:
+def describe_exit(code: int) -> str:
     """How a process exited; ``code`` is negative for a signal."""
     if code >= 0:
         return f"exited with code {code}"
@@ -50,6 +50,6 @@ def end_of(code: int) -> str:
         return f"was killed by signal {-code}"
 
 
-def reason_of(outcome: str, code: int | None, last_line: str) -> str:
+def exit_reason(outcome: str, code: int | None, last_line: str) -> str:
     """Why a process exited, with its last line of output unless it was stopped. ``code`` is None if it is unknown."""
-    return outcome if code in ON_PURPOSE or not last_line else f"{outcome}; its last line: {last_line}"
+    return outcome if code in INTENTIONAL_EXIT_CODES or not last_line else f"{outcome}; its last line: {last_line}"

@@ -15,7 +15,7 @@ from ctl.supervisor import children, rules
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from ctl.supervisor.part import Part
+    from ctl.supervisor.part import ComponentSpec
 
 CHECK_INTERVAL_S = 5.0
 """How often to check for responses while some are missing."""
@@ -25,10 +25,10 @@ TLS_CLOSE = bytes((21, 3, 1, 0, 2, 1, 0))
 """A TLS record with the alert close_notify."""
 
 
-class Question:
+class LivenessProbe:
     """A probe of a running component that has not responded yet."""
 
-    def __init__(self, part: Part, pid: int) -> None:
+    def __init__(self, part: ComponentSpec, pid: int) -> None:
         self._part, self._pid = part, pid
         self._connection: _socket.socket | None = None
         self._unsent = b""
@@ -43,7 +43,7 @@ class Question:
         send the probe again."""
         try:
             if self._connection is None:
-                self._connection, self._unsent = _connect(self._part.address), _words(self._part)
+                self._connection, self._unsent = _connect(self._part.address), _payload(self._part)
             if self._unsent:
                 self._connection.send(self._unsent)
                 self._unsent = b""
@@ -63,7 +63,7 @@ class Question:
         now = time.monotonic()
         cpu_s, is_waiting = children.activity(self._pid)
         elapsed_s = min(now - self._checked_at, 2 * CHECK_INTERVAL_S)  # it is longer if this process had to wait, too
-        self.effective_s += rules.chance_s(elapsed_s, cpu_s - self._cpu_s, is_waiting, slowness)
+        self.effective_s += rules.effective_wait_s(elapsed_s, cpu_s - self._cpu_s, is_waiting, slowness)
         self._checked_at, self._cpu_s = now, cpu_s
 
     def close(self) -> None:
@@ -88,7 +88,7 @@ def _connect(address: str) -> _socket.socket:
     return connection
 
 
-def _words(part: Part) -> bytes:
+def _payload(part: ComponentSpec) -> bytes:
     """The bytes to send to a component."""
     if part.probe == "http":
         return f"GET /v2/ HTTP/1.1\r\nHost: {part.address}\r\nConnection: close\r\n\r\n".encode()

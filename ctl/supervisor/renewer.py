@@ -6,7 +6,7 @@ import os
 import signal
 
 from ctl.supervisor import children
-from ctl.supervisor.part import end_of
+from ctl.supervisor.part import describe_exit
 from knarr.clock import POLL_S, JumpDetector
 from knarr.linux import compat
 
@@ -65,7 +65,7 @@ class Renewer:
         os.close(errors)
         self._pid = 0
         if status:
-            self._fail(message or f"the program {end_of(os.waitstatus_to_exitcode(status))}")
+            self._fail(message or f"the program {describe_exit(os.waitstatus_to_exitcode(status))}")
         else:
             self.failure, self._retry_s = "", RETRY_S_MIN
 

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 BACKOFF_FIRST_S = 10.0
 BACKOFF_MAX_S = 300.0
-RAN_WELL_S = 600.0
+BACKOFF_RESET_S = 600.0
 """The kubelet's figures: the first restart is immediate, the next waits 10 s, and each further one twice as long, up to
 five minutes. The backoff resets after a run of ten minutes."""
 BACKOFF_SHORT_S = 3.0
@@ -27,7 +27,7 @@ SLOWNESS_MAX = 100.0
 
 def failures_after(failures: int, ran_s: float) -> int:
     """How many times in a row a component has failed, now that it has exited again after ``ran_s`` seconds."""
-    return 1 if ran_s >= RAN_WELL_S else failures + 1
+    return 1 if ran_s >= BACKOFF_RESET_S else failures + 1
 
 
 def backoff_s(failures: int, limit_s: float = BACKOFF_MAX_S) -> float:
@@ -50,7 +50,7 @@ def slowness(start_cpu_s: float) -> float:
     return min(max(start_cpu_s / USUAL_START_CPU_S, 1.0), SLOWNESS_MAX)
 
 
-def chance_s(elapsed_s: float, cpu_s: float, is_waiting: bool, slowness: float) -> float:
+def effective_wait_s(elapsed_s: float, cpu_s: float, is_waiting: bool, slowness: float) -> float:
     """How much of the last ``elapsed_s`` a component could have used to respond to the pending probe.
 
     A component that is running, or waiting for the CPU or the disk, may be merely slow: only the CPU time that it got

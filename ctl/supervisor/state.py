@@ -11,22 +11,22 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from ctl.supervisor import probe
-    from ctl.supervisor.part import Part
+    from ctl.supervisor.part import ComponentSpec
 
 
-def unknown(pid: int) -> None:
+def unknown_status(pid: int) -> None:
     """The wait status of a process that this one has not started."""
 
 
 class Child:
     """A component: its process, if it runs, and what happened to it before."""
 
-    def __init__(self, part: Part) -> None:
+    def __init__(self, part: ComponentSpec) -> None:
         self.part = part
         self.pid = 0
         """0 if it is not running."""
         self.pidfd = -1
-        self.reap: Callable[[int], int | None] = unknown
+        self.reap: Callable[[int], int | None] = unknown_status
         """Returns the wait status of its process, once that has exited."""
         self.is_kept = False
         """Whether to restart it whenever it exits."""
@@ -45,7 +45,7 @@ class Child:
         """When it exited, by the wall clock."""
         self.kill_reason = ""
         """Why the supervisor killed it."""
-        self.pending_probe: probe.Question | None = None
+        self.pending_probe: probe.LivenessProbe | None = None
         """The probe that it has not responded to yet."""
         self.has_responded = False
         """Whether it has responded to a probe since it was started."""

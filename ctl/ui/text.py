@@ -14,7 +14,7 @@ from ctl.printable import printable
 from protos.k8s import core_v1_pb2 as core
 from protos.k8s.discovery_v1_pb2 import EndpointSlice
 
-SIGNS = {
+SYMBOLS = {
     "failing": ("!", "31"),
     "waiting": ("?", "33"),
     "starting": ("□", "36"),
@@ -39,7 +39,7 @@ class Objects:
 
 
 def state_of(pod: core.Pod) -> str:
-    """The state of a pod, one of ``SIGNS``."""
+    """The state of a pod, one of ``SYMBOLS``."""
     if pod.status.phase == "Succeeded":
         return "done"
     if pod.metadata.HasField("deletionTimestamp"):
@@ -70,8 +70,8 @@ def draw(objects: Objects, width: int = 100, colours: bool = False) -> list[str]
     lines = [summary(objects, states), ""]
     for pod in objects.pods:
         if states[pod.metadata.uid] in ("failing", "waiting"):
-            sign, colour = SIGNS[states[pod.metadata.uid]]
-            lines.append(paint(sign, colour) + f" {pod.metadata.name}: {printable(why(pod))}"[: width - 1])
+            sign, colour = SYMBOLS[states[pod.metadata.uid]]
+            lines.append(paint(sign, colour) + f" {pod.metadata.name}: {printable(pending_reason(pod))}"[: width - 1])
     lines += [""] * (lines[-1] != "")
     pods_by_node = defaultdict(list)
     for pod in objects.pods:
@@ -81,13 +81,13 @@ def draw(objects: Objects, width: int = 100, colours: bool = False) -> list[str]
         load, remark = _load(node, pods_by_node[node.metadata.name]), _node_status(node)
         head = f"{node.metadata.name:<{longest}}  {load}  "
         groups = _groups(pods_by_node[node.metadata.name], states)
-        shown = [(f"{name} ", [SIGNS[state] for state in group]) for name, group in groups.items()]
+        shown = [(f"{name} ", [SYMBOLS[state] for state in group]) for name, group in groups.items()]
         rows = _wrap(shown, max(20, width - len(head)))
         for index, row in enumerate(rows or [[]]):
             text = "   ".join(name + "".join(paint(*sign) for sign in signs) for name, signs in row)
             lines.append((head if index == 0 else " " * len(head)) + (paint(remark, "31") if index == 0 else "") + text)
-    used = dict.fromkeys(sorted(states.values(), key=list(SIGNS).index, reverse=True))
-    lines += ["", "   ".join(paint(*SIGNS[state]) + f" {state}" for state in used), ""]
+    used = dict.fromkeys(sorted(states.values(), key=list(SYMBOLS).index, reverse=True))
+    lines += ["", "   ".join(paint(*SYMBOLS[state]) + f" {state}" for state in used), ""]
     return [*lines, *(line[:width] for line in _services(objects))]
 
 
@@ -102,7 +102,7 @@ def summary(objects: Objects, states: dict[str, str]) -> str:
     return " ".join(parts + [f"Nodes not ready: {not_ready}."] * bool(not_ready))
 
 
-def why(pod: core.Pod) -> str:
+def pending_reason(pod: core.Pod) -> str:
     """Why a pod is not running, as reported by its status."""
     if not pod.spec.nodeName:
         messages = (

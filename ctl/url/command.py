@@ -13,7 +13,7 @@ from ctl.parsing import cli
 from ctl.parsing.durations import parse_duration
 from ctl.url.reach import Shell, Unreachable, is_local
 from ctl.url.urls import NotReady, Target, Url
-from knarr.rpc.calls import finish
+from knarr.rpc.calls import run_blocking
 
 EXPOSABLE = ("Pod", "Deployment", "ReplicaSet", "ReplicationController")
 POLL_S = 0.2
@@ -52,9 +52,9 @@ def url(context: Context, words: Sequence[str], every: bool, timeout: str) -> No
     timeout_s = parse_duration(timeout)
     kind, _, name = "/".join(words).partition("/")
     if kind in ("container", "containers") and name:
-        urls = finish(_container_urls(context, name, every, timeout_s))
+        urls = run_blocking(_container_urls(context, name, every, timeout_s))
     else:
-        urls = finish(_object_urls(context, words, every, timeout_s))
+        urls = run_blocking(_object_urls(context, words, every, timeout_s))
     for text in dict.fromkeys(map(str, urls)):
         cli.echo(text)
     for note in dict.fromkeys(note for item in urls for note in item.notes()):
@@ -117,7 +117,7 @@ def _report_dir(state_dir: Path) -> Path | None:
 
 
 async def _object_urls(context: Context, words: Sequence[str], every: bool, timeout_s: float) -> list[Url]:
-    from ctl.objects.learning import Learning, learn_gateway_api
+    from ctl.objects.learning import KindDiscovery, discover_gateway_api
     from ctl.objects.resources import one_object
     from ctl.url.cluster import ClusterObject, has_url
 
@@ -128,8 +128,8 @@ async def _object_urls(context: Context, words: Sequence[str], every: bool, time
     state_dir = _state_dir(context)
     report_dir, is_remote = _report_dir(state_dir) if state_dir else None, not state_dir and not is_local(host)
     async with context.client(blocking=True) as client:
-        await learn_gateway_api(client)
-        with Learning(context):
+        await discover_gateway_api(client)
+        with KindDiscovery(context):
             kind, name = one_object(words)
         if not has_url(kind):
             remedy = f"'ctl expose {kind.singular}/{name} --type=LoadBalancer --port=PORT' creates a Service for it"

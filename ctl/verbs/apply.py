@@ -3,20 +3,20 @@
 from collections.abc import Sequence
 from typing import Any
 
-from control.answers.applying import apply_one, configuration_of, remember
+from control.answers.applying import apply_one, configuration_of, set_last_applied
 from control.api.documents import Manifest
 from control.client import Client, errors
 from ctl.connecting.context import Context
 from ctl.connecting.managers import SERVER_SIDE_MANAGER
 from ctl.errors import CtlError
-from ctl.objects.manifests import place, read_manifests
+from ctl.objects.manifests import apply_namespace, read_manifests
 from ctl.objects.migration import migrate
 from ctl.parsing import cli
 from ctl.parsing.flags import refuse_with, warn_ignored
-from ctl.verbs.pruning import Deletion, pruned
+from ctl.verbs.pruning import Deletion, prune_objects
 from ctl.verbs.writing import write_each
 
-YIELD = """Other managers own these fields. To take them over, use --force-conflicts. To leave them to their owners,
+CONFLICT_HINT = """Other managers own these fields. To take them over, use --force-conflicts. To leave them to their owners,
 remove them from the file. To share ownership, set them to their current values."""
 
 
@@ -71,7 +71,7 @@ async def apply(
     applied: list[Any] = []
 
     async def apply_manifest(manifest: Manifest) -> tuple[Any, str]:
-        place(manifest.obj, namespace, explicit)
+        apply_namespace(manifest.obj, namespace, explicit)
         if server_side:
             result = await apply_on_server(
                 client, manifest, dry_run, force_conflicts, context.field_manager, subresource
@@ -88,7 +88,7 @@ async def apply(
 
     await write_each(manifests, apply_manifest, output_format, dry_run)
     if prune:
-        await pruned(client, applied, selector, allowed, explicit, dry_run, output_format, rules)
+        await prune_objects(client, applied, selector, allowed, explicit, dry_run, output_format, rules)
 
 
 async def _recreate(client: Client, manifest: Manifest, rules: Deletion) -> Any:
@@ -96,7 +96,7 @@ async def _recreate(client: Client, manifest: Manifest, rules: Deletion) -> Any:
     obj = manifest.obj
     await rules.delete(client, obj, waits=True)
     obj.metadata.resourceVersion = ""
-    remember(obj, manifest.document)
+    set_last_applied(obj, manifest.document)
     return await client.create(obj)
 
 
@@ -122,7 +122,7 @@ async def apply_on_server(
     try:
         stored = await send()
     except errors.Conflict as err:
-        raise CtlError(f"{err.message}\n{YIELD}") from err
+        raise CtlError(f"{err.message}\n{CONFLICT_HINT}") from err
     try:
         if not dry_run and not subresource and await migrate(client, stored, manager):
             stored = await send()

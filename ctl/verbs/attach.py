@@ -5,7 +5,7 @@ from ctl.command import cluster_command
 from ctl.connecting.context import Context
 from ctl.console.streams import attach_to
 from ctl.errors import Failure
-from ctl.objects.pods import container_of, pod_named
+from ctl.objects.pods import container_of, resolve_pod
 from ctl.parsing import cli
 
 
@@ -19,7 +19,7 @@ async def attach(
     context: Context, client: Client, pod_name: str, stdin: bool, tty: bool, container: str, quiet: bool
 ) -> None:
     """Attach to the output of a running container, and with -i to its input."""
-    pod = await pod_named(client, pod_name, context.current_namespace(), quiet=quiet)
+    pod = await resolve_pod(client, pod_name, context.current_namespace(), quiet=quiet)
     code = await attach_to(client, pod, container_of(pod, container), stdin, tty)
     if code:
         raise Failure(code)

@@ -2,13 +2,13 @@
 
 from collections.abc import Sequence
 
-from control.answers.applying import remember
+from control.answers.applying import set_last_applied
 from control.client import Client
-from ctl.command import cluster_command, dry_run, filenames, output, saving
+from ctl.command import cluster_command, dry_run, filenames, output, save_config
 from ctl.connecting.context import Context
 from ctl.errors import CtlError
 from ctl.objects.generators import autoscaler
-from ctl.objects.manifests import place, requests_of
+from ctl.objects.manifests import apply_namespace, requests_of
 from ctl.objects.resources import one_object
 from ctl.parsing import cli
 from ctl.printing.output import dry_run_note, echo_objects, parse_output
@@ -33,7 +33,7 @@ from ctl.printing.output import dry_run_note, echo_objects, parse_output
 )
 @cli.option("--name", default="", help="Name of the autoscaler; default the workload's.")
 @filenames
-@saving
+@save_config
 @dry_run
 @output()
 async def autoscale(
@@ -68,7 +68,7 @@ async def autoscale(
     targets = {"cpu": cpu or (f"{cpu_percent}%" if cpu_percent is not None else ""), "memory": memory}
     scaler = autoscaler(kind, target, name or target, least, most, targets)
     if saves:
-        remember(scaler)
-    place(scaler, namespace, False)
+        set_last_applied(scaler)
+    apply_namespace(scaler, namespace, False)
     stored = scaler if dry_run == "client" else await client.create(scaler, dry_run=dry_run == "server")
     cli.echo(echo_objects(parse_output(output_format), [stored], "autoscaled", dry_run_note(dry_run)), nl=False)

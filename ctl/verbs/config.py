@@ -8,7 +8,7 @@ from typing import Any
 from control.client.kubeconfig import entries
 from ctl.connecting.config import NoCluster
 from ctl.connecting.context import Context
-from ctl.connecting.contexts import Foreign, Source, source_of
+from ctl.connecting.contexts import ExternalClusterError, Source, source_of
 from ctl.errors import CtlError
 from ctl.parsing import cli
 from ctl.parsing.flags import output, warn_ignored
@@ -28,7 +28,7 @@ def config_source(context: Context) -> Source:
     """The config files that commands use."""
     try:
         return source_of(context)
-    except Foreign as err:
+    except ExternalClusterError as err:
         return err.source
     except FileNotFoundError:
         path = context.config or context.layout.config
@@ -59,14 +59,14 @@ def view(context: Context, raw: bool, minify: bool, flatten: bool, merge: bool, 
     """Print the config; keys and certificates stay in their files."""
     warn_ignored("in ctl", {"--merge=false": not merge})
     source = config_source(context)
-    config = minified(source.config, source.name) if minify else source.config
+    config = minify_config(source.config, source.name) if minify else source.config
     if flatten:
-        config = flattened(config, source.files[0].parent)
+        config = flatten_config(config, source.files[0].parent)
     form = parse_output(output_format or "yaml")
     cli.echo(format_document(form, config if raw else without_secrets(config)), nl=False, raw=bool(form.argument))
 
 
-def minified(config: dict[str, Any], name: str) -> dict[str, Any]:
+def minify_config(config: dict[str, Any], name: str) -> dict[str, Any]:
     """The config with only what the context ``name`` needs. Raises CtlError. Pure."""
     if (current := entries(config, "contexts").get(name)) is None:
         raise CtlError("current-context must exist in order to minify")
@@ -78,13 +78,13 @@ def minified(config: dict[str, Any], name: str) -> dict[str, Any]:
     return {**config, **parts, "current-context": name}
 
 
-def flattened(config: Any, directory: Path) -> Any:
+def flatten_config(config: Any, directory: Path) -> Any:
     """The config with the content of the files that it names. Paths are relative to ``directory``."""
     if isinstance(config, list):
-        return [flattened(item, directory) for item in config]
+        return [flatten_config(item, directory) for item in config]
     if not isinstance(config, dict):
         return config
-    return dict(_embed_file(key, flattened(value, directory), directory) for key, value in config.items())
+    return dict(_embed_file(key, flatten_config(value, directory), directory) for key, value in config.items())
 
 
 def _embed_file(key: str, value: Any, directory: Path) -> tuple[str, Any]:

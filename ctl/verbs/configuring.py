@@ -12,13 +12,13 @@ from ctl.errors import CtlError
 from ctl.parsing import cli
 from ctl.verbs.config import change_config, config_source
 
-STABLE = "client.authentication.k8s.io/v1"
+EXEC_API_VERSION = "client.authentication.k8s.io/v1"
 """The current API version of exec credentials. Its entries must set interactiveMode."""
 BOOLEANS = ("insecure-skip-tls-verify", "disable-compression")
 """The boolean fields."""
 
 
-def _names(context: Context, section: str) -> None:
+def _print_names(context: Context, section: str) -> None:
     cli.echo("NAME")
     for name in sorted(entries(config_source(context).config, section)):
         cli.echo(name)
@@ -27,13 +27,13 @@ def _names(context: Context, section: str) -> None:
 @cli.command()
 def get_clusters(context: Context) -> None:
     """List the clusters."""
-    _names(context, "clusters")
+    _print_names(context, "clusters")
 
 
 @cli.command()
 def get_users(context: Context) -> None:
     """List the users."""
-    _names(context, "users")
+    _print_names(context, "users")
 
 
 def _delete(context: Context, section: str, name: str) -> None:
@@ -247,11 +247,11 @@ def set_credentials(
     if program:
         pairs = parse_pairs(variables, "--exec-env").items()
         fields["exec"] = {
-            "apiVersion": version or STABLE,
+            "apiVersion": version or EXEC_API_VERSION,
             "args": [*arguments] or None,
             "command": program,
             "env": [{"name": variable, "value": value} for variable, value in pairs] or None,
-            **({"interactiveMode": "IfAvailable"} if version in ("", STABLE) else {}),
+            **({"interactiveMode": "IfAvailable"} if version in ("", EXEC_API_VERSION) else {}),
             "provideClusterInfo": False,
         }
     _put(context, "users", name, fields)

@@ -25,7 +25,7 @@ async def set_unschedulable(client: Client, nodes: Sequence[str], unschedulable:
         cli.echo(f"node/{node.metadata.name} {word}{dry_run_note(dry_run)}")
 
 
-async def chosen(client: Client, nodes: Sequence[str], selector: str) -> list[str]:
+async def select_nodes(client: Client, nodes: Sequence[str], selector: str) -> list[str]:
     """The names of the nodes that the user names or selects. Raises CtlError if both or neither are given."""
     if bool(nodes) == bool(selector):
         raise CtlError("specify either node names or --selector=LABELS")
@@ -43,7 +43,7 @@ SELECTOR = cli.option("-l", "--selector", default="", metavar="LABELS", help="La
 @dry_run
 async def cordon(context: Context, client: Client, nodes: Sequence[str], selector: str, dry_run: str) -> None:
     """Mark nodes as unschedulable. Pods that are already on them keep running."""
-    await set_unschedulable(client, await chosen(client, nodes, selector), True, dry_run)
+    await set_unschedulable(client, await select_nodes(client, nodes, selector), True, dry_run)
 
 
 @cluster_command()
@@ -52,4 +52,4 @@ async def cordon(context: Context, client: Client, nodes: Sequence[str], selecto
 @dry_run
 async def uncordon(context: Context, client: Client, nodes: Sequence[str], selector: str, dry_run: str) -> None:
     """Mark nodes as schedulable again."""
-    await set_unschedulable(client, await chosen(client, nodes, selector), False, dry_run)
+    await set_unschedulable(client, await select_nodes(client, nodes, selector), False, dry_run)

@@ -14,7 +14,7 @@ from ctl.command import cluster_command
 from ctl.connecting.context import Context
 from ctl.console.streams import exec_with_files
 from ctl.errors import CtlError
-from ctl.objects.pods import container_of, pod_named
+from ctl.objects.pods import container_of, resolve_pod
 from ctl.parsing import cli
 from knarr.linux.archives import BadArchive, unpack
 from protos.k8s import core_v1_pb2 as core
@@ -23,7 +23,7 @@ NOT_FOUND = (126, 127)
 """The exit codes for a command that is not found in the container."""
 
 
-class Place(NamedTuple):
+class FileSpec(NamedTuple):
     """A path in a pod, or a local one if ``pod`` is empty."""
 
     namespace: str
@@ -31,15 +31,15 @@ class Place(NamedTuple):
     path: str
 
 
-def parse_place(text: str) -> Place:
+def parse_file_spec(text: str) -> FileSpec:
     """Parse ``[[NAMESPACE/]POD:]PATH``. Raises CtlError."""
     pod, colon, path = text.partition(":")
     if not colon or text.startswith(("/", ".")):
-        return Place("", "", text)
+        return FileSpec("", "", text)
     namespace, _, name = pod.rpartition("/")
     if not name or not path or "/" in namespace:
         raise CtlError(f'"{text}" is not of the form [[NAMESPACE/]POD:]PATH')
-    return Place(namespace, name, path)
+    return FileSpec(namespace, name, path)
 
 
 @cluster_command(in_loop=True)
@@ -59,11 +59,11 @@ async def cp(
     context: Context, client: Client, source: str, target: str, name: str, forgets: bool, retries: int
 ) -> None:
     """Copy files and directories: 'ctl cp app.conf web:/etc/', 'ctl cp team/web:/var/log logs'."""
-    specs = parse_place(source), parse_place(target)
+    specs = parse_file_spec(source), parse_file_spec(target)
     if bool(specs[0].pod) == bool(specs[1].pod):
         raise CtlError("one of source and target must be a remote file specification: POD:PATH")
     remote = next(spec for spec in specs if spec.pod)
-    pod = await pod_named(client, remote.pod, remote.namespace or context.current_namespace())
+    pod = await resolve_pod(client, remote.pod, remote.namespace or context.current_namespace())
     files = _Container(client, pod, container_of(pod, name))
     if remote is specs[0]:
         for retries_left in range(max(retries, 0), -1, -1):

@@ -7,12 +7,12 @@ from control.client import Client
 from ctl.command import cluster_command
 from ctl.connecting.context import Context
 from ctl.errors import CtlError
-from ctl.objects.debugging import PROFILES, addition, copy_of, on_node
+from ctl.objects.debugging import PROFILES, copy_of, ephemeral_container_patch, node_debug_pod
 from ctl.objects.generators import parse_pairs
 from ctl.objects.pods import container_of
 from ctl.objects.resources import one_object
 from ctl.parsing import cli
-from ctl.verbs.joining import join, wait_until_started
+from ctl.verbs.joining import attach_or_print_log, wait_until_started
 from protos.k8s import core_v1_pb2 as core
 
 LETTERS = "bcdfghjklmnpqrstvwxz2456789"
@@ -85,7 +85,7 @@ async def debug(
             debugger.name = debugger.name or container_of(pod, "")
             pod = await client.create(copy_of(pod, copy_to, debugger, share_processes, profile))
         else:
-            patch = addition(pod, debugger, target, profile)
+            patch = ephemeral_container_patch(pod, debugger, target, profile)
             pod = await client.patch(
                 core.Pod, name, patch, pod.metadata.namespace, patch_type="strategic", subresource="ephemeralcontainers"
             )
@@ -93,12 +93,12 @@ async def debug(
         await wait_until_started(client, pod, debugger.name)
         if tty:
             cli.echo("If you don't see a command prompt, try pressing enter.", err=True)
-        await join(client, pod, debugger.name, stdin, tty)
+        await attach_or_print_log(client, pod, debugger.name, stdin, tty)
 
 
 async def _on_node(client: Client, node: str, debugger: core.Container, namespace: str, profile: str) -> core.Pod:
     await client.get(core.Node, node)
     debugger.name = debugger.name or "debugger"
-    pod = await client.create(on_node(node, debugger, profile), namespace=namespace)
+    pod = await client.create(node_debug_pod(node, debugger, profile), namespace=namespace)
     cli.echo(f"Creating debugging pod {pod.metadata.name} with container {debugger.name} on node {node}.")
     return pod

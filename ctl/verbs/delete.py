@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from contextlib import aclosing
 from typing import Any
 
-from control.answers.wording import FORCE_WARNING, deleted, named
+from control.answers.wording import FORCE_WARNING, format_deleted, format_name
 from control.client import Client, errors
 from ctl.connecting.context import Context
 from ctl.errors import CtlError, Failure, explain
@@ -74,9 +74,9 @@ async def delete(
     control_planes = _control_planes(context, targets, force) if dry_run == "none" else []
     done, failed = await _delete(client, targets, grace, cascade, force, ignore_not_found, dry_run, output_format)
     for name in control_planes:
-        from ctl.local.machines.controlplane import forget
+        from ctl.local.machines.controlplane import remove_lost_member
 
-        cli.echo(forget(context.layout, name), err=output_format == "name")
+        cli.echo(remove_lost_member(context.layout, name), err=output_format == "name")
     if wait and not force and dry_run == "none":
         await _wait(client, done, timeout_s)
     if failed and not control_planes:  # a control plane's Node object may already be deleted
@@ -87,7 +87,7 @@ def _confirm(targets: Sequence[Target]) -> bool:
     """List the objects, and ask whether to delete them."""
     cli.echo(f"You are about to delete the following {len(targets)} resource(s):")
     for target in targets:
-        cli.echo(named(target.kind, target.name))
+        cli.echo(format_name(target.kind, target.name))
     cli.echo("Do you want to continue? (y/N): ", nl=False)
     if sys.stdin.readline().strip().lower() in ("y", "yes"):
         return True
@@ -100,9 +100,9 @@ def _control_planes(context: Context, targets: Sequence[Target], force: bool) ->
     nodes = [target.name for target in targets if target.kind.plural == "nodes"]
     if not nodes or not context.is_own_cluster():
         return []
-    from ctl.local.machines.controlplane import lost_among  # here: other objects need none of this
+    from ctl.local.machines.controlplane import control_planes_among  # here: other objects need none of this
 
-    return lost_among(context.layout, nodes, force)
+    return control_planes_among(context.layout, nodes, force)
 
 
 async def _delete(
@@ -140,7 +140,7 @@ async def _delete(
 
 
 def _print_deleted(target: Target, force: bool, dry_run: str, output_format: str) -> None:
-    cli.echo(deleted(target.kind, target.name, force, output_format == "name", dry_run_note(dry_run)))
+    cli.echo(format_deleted(target.kind, target.name, force, output_format == "name", dry_run_note(dry_run)))
 
 
 async def _wait(client: Client, done: Sequence[tuple[Target, Any]], timeout_s: float) -> None:

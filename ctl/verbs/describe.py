@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from typing import Any
 
-from control.answers.describing import description_of
+from control.answers.describing import describe_object
 from control.answers.listing import list_all
 from control.api.kind import Kind
 from control.client import Client, errors
@@ -38,7 +38,7 @@ async def describe(
             cli.echo(explain(err) or str(err), err=True)
     with_events = len(targets) == 1 if show_events is None else show_events
     for number, (kind, obj) in enumerate(targets):
-        text = tabs.layout(await description_of(client, kind, obj, with_events))
+        text = tabs.layout(await describe_object(client, kind, obj, with_events))
         cli.echo(("\n\n" if number else "") + text, nl=False)
     if failed:
         raise Failure(1)

@@ -6,14 +6,14 @@ from typing import Any
 
 from control.answers.applying import LAST_APPLIED, apply_one
 from control.api.documents import Manifest
-from control.api.encode import neat, to_json
+from control.api.encode import to_json, without_managed_fields
 from control.api.kinds import by_message
 from control.client import Client, errors
 from ctl.command import cluster_command, filenames
 from ctl.connecting.context import Context
 from ctl.errors import CtlError, Failure
-from ctl.objects.manifests import place, read_manifests
-from ctl.objects.resources import named, one_object
+from ctl.objects.manifests import apply_namespace, read_manifests
+from ctl.objects.resources import format_name, one_object
 from ctl.parsing import cli
 from ctl.parsing.flags import refuse_with
 from ctl.printing.output import to_yaml
@@ -69,7 +69,7 @@ async def diff(
 
     try:
         for manifest in read_manifests(files, recursive, selector=selector) if files else ():
-            place(manifest.obj, namespace, explicit)
+            apply_namespace(manifest.obj, namespace, explicit)
             for line in await _difference(client, manifest, dry_apply, show_managed_fields):
                 differs = True
                 cli.echo(line)
@@ -105,7 +105,7 @@ async def _diff_history(
     """The changes to an object between two points in time."""
     from datetime import datetime
 
-    from ctl.parsing.moments import local, parse_moment
+    from ctl.parsing.moments import format_local, parse_moment
     from ctl.verbs.get import get_one
     from ctl.verbs.history import reference
     from protos.knarr import insight_pb2 as pb
@@ -119,7 +119,7 @@ async def _diff_history(
             data = _data(await get_one(client, kind, ref.namespace, name, moment.resource_version), with_managers)
         except errors.NotFound:
             data = {}
-        return data, f"{named(kind, name)}\t{local(moment.time, now)} (version {moment.resource_version})"
+        return data, f"{format_name(kind, name)}\t{format_local(moment.time, now)} (version {moment.resource_version})"
 
     if not start:
         last = (await client.history(pb.HistoryRequest(object=ref, limit=1))).versions[0]
@@ -142,7 +142,7 @@ def hide_values(before: dict[str, Any], after: dict[str, Any]) -> None:
 
 def _data(obj: Any, with_managers: bool) -> dict[str, Any]:
     """The object without the fields that every write changes."""
-    data = to_json(obj) if with_managers else neat(obj)
+    data = to_json(obj) if with_managers else without_managed_fields(obj)
     data["metadata"].pop("resourceVersion", None)
     annotations = data["metadata"].get("annotations", {})
     annotations.pop(LAST_APPLIED, None)

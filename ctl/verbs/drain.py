@@ -15,7 +15,7 @@ from ctl.errors import CtlError, Failure, explain
 from ctl.parsing import cli
 from ctl.parsing.durations import parse_duration
 from ctl.printing.output import dry_run_note
-from ctl.verbs.cordon import SELECTOR, chosen, set_unschedulable
+from ctl.verbs.cordon import SELECTOR, select_nodes, set_unschedulable
 from ctl.verbs.delete import wait_until_gone
 from ctl.verbs.get import list_all
 from ctl.verbs.targets import Target
@@ -24,7 +24,7 @@ from protos.k8s import core_v1_pb2 as core
 RETRY_S = 5.0
 """Seconds before an eviction that a disruption budget refused is tried again."""
 
-ENDED = ("Succeeded", "Failed")
+TERMINAL_PHASES = ("Succeeded", "Failed")
 
 
 @dataclass(frozen=True)
@@ -52,7 +52,7 @@ def plan(pods: Sequence[core.Pod], rules: Rules) -> Plan:
         if is_mirror(pod):
             continue  # its kubelet would recreate it
         owner = next((reference.kind for reference in pod.metadata.ownerReferences if reference.controller), "")
-        is_terminal = pod.status.phase in ENDED
+        is_terminal = pod.status.phase in TERMINAL_PHASES
         if owner == "DaemonSet" and not is_terminal:
             if rules.ignore_daemonsets:
                 warnings["ignoring DaemonSet-managed Pods"].append(pod)
@@ -121,7 +121,7 @@ async def drain(
     dry_run: str,
 ) -> None:
     """Drain nodes for maintenance: cordon them and evict their pods. 'ctl uncordon' makes them schedulable again."""
-    names = await chosen(client, nodes, selector)
+    names = await select_nodes(client, nodes, selector)
     await set_unschedulable(client, names, True, dry_run)
     rules = Rules(force, ignore_daemonsets, delete_emptydir_data)
     removal = _Removal(client, None if grace_period < 0 else grace_period, disable_eviction, patience_s, dry_run)
@@ -142,7 +142,7 @@ async def drain(
         raise Failure(1)
 
 
-async def empty(client: Client, node: str) -> None:
+async def force_drain(client: Client, node: str) -> None:
     """Cordon a node and evict its pods, even if they lose data. Waits until their disruption budgets allow it."""
     await set_unschedulable(client, [node], True)
     rules = Rules(force=True, ignore_daemonsets=True, delete_emptydir_data=True)

@@ -11,14 +11,14 @@ from pathlib import Path
 from typing import Any
 
 from control.api.codec import DecodeError, from_json, typed_in, yaml_documents
-from control.api.encode import neat
+from control.api.encode import without_managed_fields
 from control.api.kind import Kind
 from control.client import Client, errors
 from ctl.command import cluster_command, filenames
 from ctl.connecting.context import Context
 from ctl.console.reading import read_text
 from ctl.errors import CtlError
-from ctl.objects.resources import named
+from ctl.objects.resources import format_name
 from ctl.parsing import cli
 from ctl.printing.output import to_yaml
 from ctl.verbs.targets import find_targets
@@ -41,17 +41,17 @@ async def edit(context: Context, client: Client, words: Sequence[str], subresour
 
 
 async def _edit(client: Client, kind: Kind, name: str, namespace: str, subresource: str) -> None:
-    before = neat(await client.get(kind.message, name, namespace=namespace))
-    after = edited(before, kind.message)
+    before = without_managed_fields(await client.get(kind.message, name, namespace=namespace))
+    after = edit_document(before, kind.message)
     if after is None or after == before:
         cli.echo("Edit cancelled, no changes made." if after else "Edit cancelled, saved file was empty.")
         return
-    with kept_on_failure(to_yaml(after)):
+    with save_on_failure(to_yaml(after)):
         await client.patch(kind.message, name, merge_patch(before, after), namespace, subresource=subresource)
-    cli.echo(f"{named(kind, name)} edited")
+    cli.echo(f"{format_name(kind, name)} edited")
 
 
-def edited(before: dict[str, Any], message: type[Any]) -> dict[str, Any] | None:
+def edit_document(before: dict[str, Any], message: type[Any]) -> dict[str, Any] | None:
     """Let the user edit ``before``. If the result is invalid, open the editor again, with the errors at the top."""
     text, error_header = to_yaml(before), ""
     while True:
@@ -69,13 +69,13 @@ def edited(before: dict[str, Any], message: type[Any]) -> dict[str, Any] | None:
         except DecodeError as err:
             new_header = "".join(f"# * {path}: {error}\n" for path, error in err.errors) + "#\n"
             if new_header == error_header:  # saved without a change: the user gives up
-                with kept_on_failure(text):
+                with save_on_failure(text):
                     raise CtlError(f"the edited object is not valid: {err}") from err
             error_header = new_header
 
 
 @contextmanager
-def kept_on_failure(text: str) -> Iterator[None]:
+def save_on_failure(text: str) -> Iterator[None]:
     """If the block fails to store the object, save the user's text in a file and print its path."""
     try:
         yield

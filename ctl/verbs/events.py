@@ -5,8 +5,8 @@ from collections.abc import Callable, Sequence
 from contextlib import aclosing
 from typing import Any
 
-from control.answers.happenings import events_about, happened, selector_for
-from control.api.printers.core import seen
+from control.answers.happenings import event_sort_key, events_about, selector_for
+from control.api.printers.core import seen_summary
 from control.client import Client, errors
 from ctl.command import all_namespaces, cluster_command, output
 from ctl.connecting.context import Context
@@ -18,7 +18,7 @@ from ctl.printing.output import format_objects, parse_output
 from ctl.printing.table import render
 from protos.k8s import core_v1_pb2 as core
 
-__all__ = ["events", "events_about", "happened", "selector_for"]
+__all__ = ["events", "events_about", "event_sort_key", "selector_for"]
 
 HEADER = ("LAST SEEN", "TYPE", "REASON", "OBJECT", "MESSAGE")
 
@@ -51,7 +51,8 @@ async def events(
         raise CtlError("valid --types are Normal or Warning")
     page = await client.list(core.Event, namespace or None, field_selector=selector)
     matching = sorted(
-        (event for event in page.items if not selected_types or event.type.lower() in selected_types), key=happened
+        (event for event in page.items if not selected_types or event.type.lower() in selected_types),
+        key=event_sort_key,
     )
     form = parse_output(output_format) if output_format else None
     if not (matching or watch or form):
@@ -92,7 +93,7 @@ def _table(items: Sequence[Any], with_namespace: bool, headers: bool) -> str:
     rows = [
         (
             *((event.metadata.namespace,) if with_namespace else ()),
-            seen(event, now),
+            seen_summary(event, now),
             event.type,
             event.reason,
             f"{event.involvedObject.kind}/{event.involvedObject.name}",

@@ -7,7 +7,7 @@ from ctl.command import cluster_command
 from ctl.connecting.context import Context
 from ctl.console.streams import exec_in
 from ctl.errors import CtlError, Failure
-from ctl.objects.pods import container_of, pod_named
+from ctl.objects.pods import container_of, resolve_pod
 from ctl.parsing import cli
 
 
@@ -31,7 +31,7 @@ async def exec_(
     """Run a command in a container: 'ctl exec POD -- ls /', 'ctl exec -it POD -- sh'. Exit code: the command's."""
     if not words:
         raise CtlError("you must specify at least one command for the container")
-    pod = await pod_named(client, pod_name, context.current_namespace(), quiet=quiet)
+    pod = await resolve_pod(client, pod_name, context.current_namespace(), quiet=quiet)
     if pod.status.phase in ("Succeeded", "Failed"):
         raise CtlError(f"cannot exec into a container in a completed pod; current phase is {pod.status.phase}")
     code = await exec_in(client, pod, container_of(pod, container), list(words), stdin, tty)

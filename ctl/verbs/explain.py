@@ -7,14 +7,14 @@ from control.api.kinds import by_message, message_type
 from control.api.schemas import Schema, name_of, schemas_of
 from ctl.connecting.context import Context
 from ctl.errors import CtlError
-from ctl.objects.learning import Learning
-from ctl.objects.resources import kind_named
+from ctl.objects.learning import KindDiscovery
+from ctl.objects.resources import resolve_kind
 from ctl.parsing import cli
 from ctl.parsing.flags import warn_ignored
 
 WIDTH = 76
 
-Named = Mapping[str, Schema]
+Definitions = Mapping[str, Schema]
 """The schemas to which others refer, by name."""
 
 
@@ -27,8 +27,8 @@ def explain(context: Context, path: str, recursive: bool, version: str, output: 
     """Show the fields of a kind: 'ctl explain pod', 'ctl explain pod.spec.containers'."""
     warn_ignored("in ctl", {f"--output={output}": output == "plaintext-openapiv2"})
     word, *steps = path.split(".")
-    with Learning(context):
-        kind = kind_named(word)
+    with KindDiscovery(context):
+        kind = resolve_kind(word)
         if version:
             kind = by_message(message_type(version, kind.kind))
     definitions = schemas_of([kind])
@@ -59,14 +59,14 @@ def _reference(schema: Schema) -> str:
     return reference.rpartition("/")[2]
 
 
-def _inner(schema: Schema, definitions: Named) -> Schema:
+def _inner(schema: Schema, definitions: Definitions) -> Schema:
     """The schema that has the fields: that of a list's items, of a map's values, or the one that is referred to."""
     others = schema.get("additionalProperties")
     nested = schema.get("items") or (others if isinstance(others, dict) else definitions.get(_reference(schema)))
     return _inner(nested, definitions) if nested else schema
 
 
-def _type(schema: Schema, definitions: Named) -> str:
+def _type(schema: Schema, definitions: Definitions) -> str:
     others = schema.get("additionalProperties")
     if isinstance(others, dict):
         return f"map[string]{_type(others, definitions)}"
@@ -87,7 +87,11 @@ def _wrap_description(schema: Schema) -> list[str]:
 
 
 def _schema_lines(
-    schema: Schema, recursive: bool, depth: int, definitions: Named | None = None, ancestors: Sequence[Schema] = ()
+    schema: Schema,
+    recursive: bool,
+    depth: int,
+    definitions: Definitions | None = None,
+    ancestors: Sequence[Schema] = (),
 ) -> Iterator[str]:
     """The lines for the fields of a schema. A schema that contains itself is not shown again below itself."""
     definitions, ancestors = definitions or {}, (*ancestors, schema)

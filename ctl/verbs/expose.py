@@ -2,17 +2,17 @@
 
 from collections.abc import Sequence
 
-from control.answers.applying import remember
+from control.answers.applying import set_last_applied
 from control.client import Client
-from ctl.command import cluster_command, dry_run, filenames, output, saving
+from ctl.command import cluster_command, dry_run, filenames, output, save_config
 from ctl.connecting.context import Context
 from ctl.errors import CtlError
 from ctl.objects.generators import SERVICE_TYPES, parse_pairs, service
-from ctl.objects.manifests import place, read_objects
+from ctl.objects.manifests import apply_namespace, read_objects
 from ctl.objects.resources import one_object
 from ctl.parsing import cli
 from ctl.printing.output import dry_run_note, echo_objects, parse_output
-from ctl.verbs.run import overriding, patched
+from ctl.verbs.run import apply_patch, override_options
 
 
 @cluster_command()
@@ -36,9 +36,9 @@ from ctl.verbs.run import overriding, patched
 @cli.option("--external-ip", default="", metavar="IP", help="Additional service address that is routed to a node.")
 @cli.option("--load-balancer-ip", default="", metavar="IP", help="Address of the load balancer.")
 @cli.option("--session-affinity", type=cli.choice("None", "ClientIP"), help="ClientIP sends a client to the same pod.")
-@overriding
+@override_options
 @filenames
-@saving
+@save_config
 @dry_run
 @output()
 async def expose(
@@ -70,7 +70,7 @@ async def expose(
         obj, *others = read_objects(files, recursive)
         if others or words:
             raise CtlError("specify exactly one object, as TYPE NAME, TYPE/NAME or a file with one object")
-        namespace = place(obj, namespace, context.namespace is not None).metadata.namespace or namespace
+        namespace = apply_namespace(obj, namespace, context.namespace is not None).metadata.namespace or namespace
         object_name = obj.metadata.name
     else:
         kind, object_name = one_object(words)
@@ -92,10 +92,10 @@ async def expose(
     if external_ip:
         new_service.spec.externalIPs.append(external_ip)
     if overrides:
-        new_service = patched(new_service, overrides, override_type)
+        new_service = apply_patch(new_service, overrides, override_type)
     if saves:
-        remember(new_service)
+        set_last_applied(new_service)
     if dry_run != "client" or context.namespace is not None:
-        place(new_service, namespace, context.namespace is not None)
+        apply_namespace(new_service, namespace, context.namespace is not None)
     stored = new_service if dry_run == "client" else await client.create(new_service, dry_run=dry_run == "server")
     cli.echo(echo_objects(parse_output(output_format), [stored], "exposed", dry_run_note(dry_run)), nl=False)

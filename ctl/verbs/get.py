@@ -19,7 +19,7 @@ from ctl.objects.resources import Request
 from ctl.parsing import cli
 from ctl.parsing.flags import warn_ignored
 from ctl.printing.output import Output, document_of, format_document, format_objects, parse_output, sort_key
-from ctl.printing.table import Growing, render
+from ctl.printing.table import StreamingTable, render
 
 
 @dataclass(frozen=True)
@@ -120,7 +120,7 @@ async def _resolve_past_time(client: Client, text: str, options: Options) -> Opt
     """Return the options for showing the objects at a past time, and print that time."""
     from datetime import datetime
 
-    from ctl.parsing.moments import age, local, parse_moment
+    from ctl.parsing.moments import age, format_local, parse_moment
 
     now = datetime.now().astimezone()
     request = parse_moment(text, now)
@@ -132,7 +132,7 @@ async def _resolve_past_time(client: Client, text: str, options: Options) -> Opt
         return replace(options, version=request.resource_version)
     if options.output.is_table:
         cli.echo(
-            f"as of {local(moment.time, now)} ({age(moment.time, now)} ago), version {moment.resource_version}",
+            f"as of {format_local(moment.time, now)} ({age(moment.time, now)} ago), version {moment.resource_version}",
             err=True,
         )
     then = datetime.fromisoformat(moment.time.replace("Z", "+00:00")).timestamp()
@@ -163,7 +163,7 @@ async def _get(client: Client, requests: Sequence[Request], options: Options, so
         if sort_by:
             objects.sort(key=sort_key(sort_by))
         results.append((request.kind, objects))
-    _print(requests, _merged(results), options, failed)
+    _print(requests, _group_by_kind(results), options, failed)
     if failed:
         raise Failure(1)
 
@@ -181,7 +181,7 @@ async def _get_scales(client: Client, requests: Sequence[Request], options: Opti
     cli.echo(render(("NAME", "DESIRED", "AVAILABLE") if options.headers else (), rows), nl=False)
 
 
-def _merged(results: list[tuple[Kind, list[Any]]]) -> list[tuple[Kind, list[Any]]]:
+def _group_by_kind(results: list[tuple[Kind, list[Any]]]) -> list[tuple[Kind, list[Any]]]:
     """Merge requests of the same kind into one table (``get pod/a pod/b``)."""
     merged: dict[Kind, list[Any]] = {}
     for kind, objects in results:
@@ -226,10 +226,10 @@ def _print(requests: Sequence[Request], results: list[tuple[Kind, list[Any]]], o
     tables = [Table(kind, options).render(objects) for kind, objects in results if objects]
     cli.echo(("\n" if options.headers else "").join(tables), nl=False)
     if not tables and not failed and not options.ignore_not_found:
-        cli.echo(_nothing(requests, options), err=True)
+        cli.echo(_no_resources_message(requests, options), err=True)
 
 
-def _nothing(requests: Sequence[Request], options: Options) -> str:
+def _no_resources_message(requests: Sequence[Request], options: Options) -> str:
     if options.all_namespaces or not all(request.kind.namespaced for request in requests):
         return "No resources found"
     return f"No resources found in {options.namespace} namespace."
@@ -248,7 +248,7 @@ class Table:
             label_columns=options.label_columns,
             show_labels=options.show_labels,
         )
-        self._lines = Growing()
+        self._lines = StreamingTable()
 
     def render(self, objects: Sequence[Any], headers: bool = True) -> str:
         """The table's lines for ``objects``."""

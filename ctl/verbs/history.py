@@ -9,10 +9,10 @@ from control.api.times import format_seconds
 from control.client import Client
 from ctl.command import all_namespaces, cluster_command
 from ctl.connecting.context import Context
-from ctl.objects.resources import kind_named, one_object
+from ctl.objects.resources import one_object, resolve_kind
 from ctl.parsing import cli
 from ctl.parsing.flags import warn_ignored
-from ctl.parsing.moments import age, local
+from ctl.parsing.moments import age, format_local
 from ctl.printing.output import json_text
 from ctl.printing.table import render
 from protos.knarr import insight_pb2 as pb
@@ -25,9 +25,9 @@ LAB = "lab"
 COMPONENTS = "system:"
 BOOKKEEPING = ("status", "metadata.annotations.deployment.kubernetes.io/", "and ")
 """The prefixes of changes that no user requested. The last matches "and 3 more"."""
-SEARCHED = 500
+SEARCH_LIMIT = 500
 """How many versions of an object are searched for those that are not status updates."""
-SHOWN = 4
+CHANGES_PER_LINE = 4
 """How many changes of a version fit into a line; '-o json' has all."""
 
 
@@ -55,7 +55,7 @@ async def history(
     if words:
         warn_ignored("with a name", {"--all-namespaces": all_namespaces})
         is_filtered = not with_components and not output_format
-        request = pb.HistoryRequest(object=reference(context, words), limit=max(limit, is_filtered * SEARCHED))
+        request = pb.HistoryRequest(object=reference(context, words), limit=max(limit, is_filtered * SEARCH_LIMIT))
         response = await client.history(request)
         selected = [version for version in response.versions if not is_filtered or not is_bookkeeping(version)]
         if hidden := len(response.versions) - len(selected):
@@ -73,13 +73,15 @@ async def history(
 
         return cli.echo(json_text(MessageToDict(response), indent=4), raw=True)
     now = datetime.now().astimezone()
-    versions = with_machines(selected, await _lab_events(context, client, words, all_namespaces), limit)
+    versions = merge_lab_events(selected, await _lab_events(context, client, words, all_namespaces), limit)
     rows = [_row(version, now, with_name=not words) for version in versions]
     if not rows:
         return cli.echo("No changes found in the retained history.", err=True)
     cli.echo(render(("VERSION", "TIME", "AGE", "WHO", "WHAT"), rows), nl=False)
     if isinstance(response, pb.HistoryResponse) and response.is_cut and len(response.versions) < limit:
-        cli.echo(f"Older versions were discarded: the history begins at {local(response.oldest_time, now)}.", err=True)
+        cli.echo(
+            f"Older versions were discarded: the history begins at {format_local(response.oldest_time, now)}.", err=True
+        )
 
 
 async def _add_changes(client: Client, versions: Sequence[pb.Version]) -> None:
@@ -92,7 +94,7 @@ async def _add_changes(client: Client, versions: Sequence[pb.Version]) -> None:
         if key not in known:
             known[key] = {}
             with suppress(errors.ApiError):
-                past = await client.history(pb.HistoryRequest(object=version.object, limit=SEARCHED))
+                past = await client.history(pb.HistoryRequest(object=version.object, limit=SEARCH_LIMIT))
                 known[key] = {earlier.resource_version: earlier for earlier in past.versions}
         version.changes[:] = known[key].get(version.resource_version, pb.Version()).changes
 
@@ -118,7 +120,7 @@ async def _lab_events(
         return ()
 
 
-def with_machines(versions: Iterable[pb.Version], events: "Iterable[core.Event]", limit: int) -> list[pb.Version]:
+def merge_lab_events(versions: Iterable[pb.Version], events: "Iterable[core.Event]", limit: int) -> list[pb.Version]:
     """Merge the versions with the actions of 'ctl lab', newest first. Pure."""
     actions = [
         pb.Version(
@@ -142,16 +144,16 @@ def reference(context: Context, words: Sequence[str]) -> pb.ObjectRef:
 
 
 def _row(version: pb.Version, now: datetime, with_name: bool) -> tuple[str, ...]:
-    remaining = len(version.changes) - SHOWN
-    shown = [*version.changes[:SHOWN], *([f"and {remaining} more"] if remaining > 0 else [])]
+    remaining = len(version.changes) - CHANGES_PER_LINE
+    shown = [*version.changes[:CHANGES_PER_LINE], *([f"and {remaining} more"] if remaining > 0 else [])]
     summary = "; ".join(shown) or version.verb
     if with_name and version.user != LAB:
         ref = version.object
         verb = "delete" if version.verb == "update deletion" else version.verb
         changed = f": {summary}" if verb.startswith("update") and shown else ""
-        summary = f"{verb} {kind_named(ref.kind).singular}/{ref.name}{changed}"
-    when = (local(version.time, now), age(version.time, now)) if version.time else ("<unknown>", "")
-    return (version.resource_version, *when, who(version), summary)
+        summary = f"{verb} {resolve_kind(ref.kind).singular}/{ref.name}{changed}"
+    when = (format_local(version.time, now), age(version.time, now)) if version.time else ("<unknown>", "")
+    return (version.resource_version, *when, author_of(version), summary)
 
 
 def is_component(version: pb.Version) -> bool:
@@ -165,7 +167,7 @@ def is_bookkeeping(version: pb.Version) -> bool:
     return is_component(version) and version.verb.startswith("update") and is_report
 
 
-def who(version: pb.Version) -> str:
+def author_of(version: pb.Version) -> str:
     """The author of a version: the user, and the program if it adds information."""
     if not version.user:
         return "<unknown>"

@@ -11,11 +11,11 @@ from ctl.verbs.wait import until
 from protos.k8s import core_v1_pb2 as core
 from protos.knarr import stream_pb2 as stream
 
-ENDED_DEADLINE_S = 5.0
+EXIT_STATUS_TIMEOUT_S = 5.0
 """How long a pod's status may still report a container as running after it has exited."""
 
 
-async def join(client: Client, pod: core.Pod, container: str, stdin: bool, tty: bool) -> int:
+async def attach_or_print_log(client: Client, pod: core.Pod, container: str, stdin: bool, tty: bool) -> int:
     """Attach to the container's process, or print its log if it has exited; returns its exit code.
 
     Raises ApiError and CtlError, as ``attach_to``.
@@ -25,7 +25,7 @@ async def join(client: Client, pod: core.Pod, container: str, stdin: bool, tty: 
         return await attach_to(client, pod, container, stdin, tty)
     except (errors.ApiError, CtlError):  # the error depends on which component noticed the exit
         try:
-            async with asyncio.timeout(ENDED_DEADLINE_S):
+            async with asyncio.timeout(EXIT_STATUS_TIMEOUT_S):
                 await until(
                     client, by_message(pod), meta.name, meta.namespace, lambda pod: bool(_exit_codes(pod, container))
                 )

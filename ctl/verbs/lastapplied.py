@@ -12,10 +12,10 @@ from control.client import Client
 from ctl.command import cluster_command, dry_run, filenames, output
 from ctl.connecting.context import Context
 from ctl.errors import CtlError
-from ctl.objects.manifests import place, read_manifests
-from ctl.objects.resources import named
+from ctl.objects.manifests import apply_namespace, read_manifests
+from ctl.objects.resources import format_name
 from ctl.parsing import cli
-from ctl.verbs.edit import edited
+from ctl.verbs.edit import edit_document
 from ctl.verbs.targets import Target, find_targets, selection
 from ctl.verbs.writing import write_each
 
@@ -65,7 +65,7 @@ async def set_(
     namespace, explicit = context.current_namespace(), context.namespace is not None
 
     async def set_one(manifest: Manifest) -> tuple[Any, str]:
-        obj = place(manifest.obj, namespace, explicit)
+        obj = apply_namespace(manifest.obj, namespace, explicit)
         target = Target(by_message(obj), obj.metadata.name, obj.metadata.namespace)
         if not creates:
             await _text(client, target)
@@ -84,9 +84,9 @@ async def edit(context: Context, client: Client, words: Sequence[str], **which: 
     """Edit the last-applied-configuration annotation of an object."""
     for target in await find_targets(context, client, words, **which):
         before = json.loads(await _text(client, target))
-        after = edited(before, target.kind.message)
+        after = edit_document(before, target.kind.message)
         if after is None or after == before:
             cli.echo("Edit cancelled, no changes made." if after else "Edit cancelled, saved file was empty.")
             continue
         await _set_annotation(client, target, json.dumps(after, separators=(",", ":"), sort_keys=True) + "\n")
-        cli.echo(f"{named(target.kind, target.name)} edited")
+        cli.echo(f"{format_name(target.kind, target.name)} edited")

@@ -19,7 +19,7 @@ Findings = AsyncIterator[tuple[bool, str]]
 """The requirements of a task, in order, and whether each holds."""
 
 
-async def _rights(client: Client, namespace: str) -> Findings:
+async def _permissions(client: Client, namespace: str) -> Findings:
     async def may(verb: str, resource: str, scope: str) -> bool:
         attributes = {"verb": verb, "resource": resource, "namespace": scope}
         spec = {"user": "bob", "groups": ["system:authenticated"], "resourceAttributes": attributes}
@@ -77,7 +77,7 @@ async def _nodes_of_far(client: Client, namespace: str) -> list[core.Node]:
 
 
 TASKS: dict[str, Callable[[Client, str], Findings]] = {
-    "11": _rights,
+    "11": _permissions,
     "12": _volume,
     "13": _operator,
     "14": _second_machine,

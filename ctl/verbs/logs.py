@@ -9,7 +9,7 @@ from ctl.command import run_in_loop
 from ctl.connecting.context import Context
 from ctl.console.terminal import write_all
 from ctl.errors import CtlError, explain
-from ctl.objects.pods import container_names, container_of, pod_named, pods_of
+from ctl.objects.pods import container_names, container_of, pods_of, resolve_pod
 from ctl.objects.resources import by_name, one_object
 from ctl.parsing import cli
 from ctl.parsing.durations import parse_duration
@@ -104,7 +104,7 @@ async def _pods(client: Client, words: Sequence[str], selector: str, namespace: 
     kind, name = one_object([words[0]], default="pods")
     if every and kind.native != "Pod":
         return await pods_of(client, await client.get(kind.message, name, namespace=namespace))
-    return [await pod_named(client, words[0], namespace, announce=True)]
+    return [await resolve_pod(client, words[0], namespace, announce=True)]
 
 
 def _request(

@@ -11,7 +11,7 @@ from ctl.console.reading import read_text
 from ctl.errors import CtlError
 from ctl.parsing import cli
 from ctl.parsing.flags import local, refuse_with
-from ctl.verbs.patching import parse_patch, patched
+from ctl.verbs.patching import apply_patch, parse_patch
 from ctl.verbs.targets import Target, find_targets
 from ctl.verbs.writing import write_each, write_local
 
@@ -51,7 +51,7 @@ async def patch(
     if local:
         refuse_with("--local", {"TYPE or NAME": words, "--subresource": subresource})
         return await write_local(
-            lambda obj: obj.CopyFrom(patched(obj, patch_text, patch_type or "strategic")),
+            lambda obj: obj.CopyFrom(apply_patch(obj, patch_text, patch_type or "strategic")),
             "patched",
             output_format,
             **which,
@@ -62,7 +62,7 @@ async def patch(
         content = parse_patch(patch_text, form)
         before = await client.get(target.kind.message, target.name, namespace=target.namespace)
         if dry_run == "client":
-            return patched(before, patch_text, form), "patched"
+            return apply_patch(before, patch_text, form), "patched"
         stored = await client.patch(
             target.kind.message,
             target.name,

@@ -20,7 +20,7 @@ def parse_patch(text: str, patch_type: str) -> Any:
     return content
 
 
-def patched(obj: Any, text: str, patch_type: str) -> Any:
+def apply_patch(obj: Any, text: str, patch_type: str) -> Any:
     """Apply a patch to the object. Raises CtlError, which names the invalid field."""
     from control.api.codec import from_json, to_json
     from control.api.patch import PatchError, apply_operations, merge, strategic

@@ -14,7 +14,7 @@ from ctl.command import cluster_command
 from ctl.connecting.context import Context
 from ctl.errors import CtlError
 from ctl.objects.generators import check_port
-from ctl.objects.pods import pod_named
+from ctl.objects.pods import resolve_pod
 from ctl.objects.resources import one_object
 from ctl.parsing import cli
 from protos.k8s import core_v1_pb2 as core
@@ -55,7 +55,7 @@ async def port_forward(context: Context, client: Client, name: str, ports: Seque
     namespace = context.current_namespace()
     forwards = [parse_forward(text) for text in ports]
     # Report invalid names and ports now, not at the first connection.
-    pod, service = await pod_named(client, name, namespace), await _service(client, name, namespace)
+    pod, service = await resolve_pod(client, name, namespace), await _service(client, name, namespace)
     async with asyncio.TaskGroup() as tasks:
         for forward in forwards:
             port, target = find_port(forward.remote, pod, service)
@@ -85,7 +85,7 @@ async def _serve(
     """Forward one connection. An error is printed, and closes only this connection."""
     cli.echo(f"Handling connection for {writer.get_extra_info('sockname')[1]}")
     try:
-        pod = await pod_named(client, name, namespace)
+        pod = await resolve_pod(client, name, namespace)
         _, target = find_port(port, pod, await _service(client, name, namespace))
         await _splice(client.port_forward(), pod, target, reader, writer)
     except grpc.aio.AioRpcError as err:
@@ -110,18 +110,22 @@ def find_port(requested: int | str, pod: core.Pod, service: core.Service | None)
     Raises CtlError if there is none.
     """
     if service is None:
-        port = requested if isinstance(requested, int) else _named(pod, requested)
+        port = requested if isinstance(requested, int) else _find_named_port(pod, requested)
         if port is None:
             raise CtlError(f"Pod '{pod.metadata.name}' does not have a named port '{requested}'")
         return port, port
     for entry in service.spec.ports:
         if requested in (entry.port, entry.name):
-            by_name = _named(pod, entry.targetPort.strVal) if entry.targetPort.type == 1 else entry.targetPort.intVal
+            by_name = (
+                _find_named_port(pod, entry.targetPort.strVal)
+                if entry.targetPort.type == 1
+                else entry.targetPort.intVal
+            )
             return entry.port, by_name or entry.port
     raise CtlError(f"Service {service.metadata.name} does not have a service port {requested}")
 
 
-def _named(pod: core.Pod, name: str) -> int | None:
+def _find_named_port(pod: core.Pod, name: str) -> int | None:
     ports = (port for container in pod.spec.containers for port in container.ports)
     return next((port.containerPort for port in ports if port.name == name), None)
 

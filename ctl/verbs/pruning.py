@@ -19,7 +19,7 @@ from ctl.printing.output import dry_run_note
 from ctl.verbs.delete import wait_until_gone
 from ctl.verbs.targets import Target
 
-PRUNED = (
+DEFAULT_PRUNE_KINDS = (
     *("configmaps", "endpoints", "namespaces", "persistentvolumeclaims", "persistentvolumes", "pods"),
     *("replicationcontrollers", "secrets", "services", "jobs", "cronjobs", "ingresses", "daemonsets", "deployments"),
     *("replicasets", "statefulsets"),
@@ -59,7 +59,7 @@ class Deletion:
             raise CtlError(f"timed out waiting for the deletion of {full_name(obj)}") from None
 
 
-async def pruned(
+async def prune_objects(
     client: Client,
     applied: Sequence[Any],
     selector: str,
@@ -91,7 +91,7 @@ async def pruned(
 def _kinds(allowed: Sequence[str]) -> Iterator[Kind]:
     """The kinds of ``--prune-allowlist``, or the default ones. Raises CtlError."""
     if not allowed:
-        yield from map(by_name, PRUNED)
+        yield from map(by_name, DEFAULT_PRUNE_KINDS)
     for text in (part for argument in allowed for part in argument.split(",")):
         version, _, kind = text.rpartition("/")
         if version.count("/") != 1:

@@ -7,13 +7,13 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from control.client.config import read_target
-from control.client.http.blocking import Blocking
+from control.client.http.blocking import BlockingTransport
 from control.client.http.login import Login
 from control.client.http.messages import Call
-from ctl.connecting.config import configured
+from ctl.connecting.config import configured_target
 from ctl.connecting.context import Context
 from ctl.errors import CtlError
-from knarr.rpc.calls import finish
+from knarr.rpc.calls import run_blocking
 
 if TYPE_CHECKING:
     from control.client.config import Target
@@ -32,10 +32,10 @@ def print_raw(context: Context, path: str, method: str = "GET", body: bytes = b"
     if not path.startswith("/"):
         raise CtlError(f'--raw must be a valid URL path: "{path}" does not begin with /')
     call = Call(method, path, body=body, accept="*/*", metadata=context.target().act_as.headers())
-    finish(_print(Blocking(_login(context)), call))
+    run_blocking(_print(BlockingTransport(_login(context)), call))
 
 
-async def _print(transport: Blocking, call: Call) -> None:
+async def _print(transport: BlockingTransport, call: Call) -> None:
     body = transport.stream(call, None)
     try:
         async with aclosing(body.chunks()) as chunks:
@@ -50,10 +50,10 @@ def _login(context: Context) -> Login:
     """The address of the HTTP API, from kubectl's config, and the credentials for it. Raises CtlError."""
     path = context.config or context.layout.kubeconfig
     with suppress(OSError, ValueError):  # the cluster's own config has only the gRPC address
-        if login := _served(configured(context)):
+        if login := _http_login(configured_target(context)):
             return login
     try:
-        login = _served(read_target(path, context.context_name))
+        login = _http_login(read_target(path, context.context_name))
     except FileNotFoundError:
         raise CtlError("Kubernetes' HTTP API is not served: 'ctl down' and 'ctl up --rest' start it") from None
     if login is None:
@@ -61,7 +61,7 @@ def _login(context: Context) -> Login:
     return login
 
 
-def _served(target: "Target") -> Login | None:
+def _http_login(target: "Target") -> Login | None:
     if target.http and target.tls:
         return Login(target.http, ca=target.tls.ca, cert=target.tls.cert, key=target.tls.key)
     return target.login

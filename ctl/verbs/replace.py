@@ -3,13 +3,13 @@
 from collections.abc import Sequence
 from typing import Any
 
-from control.answers.applying import LAST_APPLIED, remember
+from control.answers.applying import LAST_APPLIED, set_last_applied
 from control.api.documents import Manifest
 from control.client import Client
-from ctl.command import cluster_command, dry_run, filenames, output, saving, validation
+from ctl.command import cluster_command, dry_run, filenames, output, save_config, validation
 from ctl.connecting.context import Context
 from ctl.errors import CtlError
-from ctl.objects.manifests import place, read_manifests
+from ctl.objects.manifests import apply_namespace, read_manifests
 from ctl.parsing import cli
 from ctl.parsing.flags import deletion, refuse_with, warn_ignored
 from ctl.verbs.pruning import Deletion
@@ -23,7 +23,7 @@ from protos.k8s.autoscaling_v1_pb2 import Scale
 @dry_run
 @output()
 @validation
-@saving
+@save_config
 @cli.option("--force", is_flag=True, help="Delete and recreate the object, for fields that are immutable.")
 @cli.option("--subresource", type=cli.choice("status", "scale"), help="Replace only this subresource.")
 @cli.option("--raw", default="", metavar="PATH", help="Send the file to this path of Kubernetes' HTTP API.")
@@ -61,9 +61,9 @@ async def replace(
     namespace, explicit = context.current_namespace(), context.namespace is not None
 
     async def replace_one(manifest: Manifest) -> tuple[Any, str]:
-        obj = place(manifest.obj, namespace, explicit)
+        obj = apply_namespace(manifest.obj, namespace, explicit)
         if saves or LAST_APPLIED in obj.metadata.annotations:
-            remember(obj, manifest.document)
+            set_last_applied(obj, manifest.document)
         if force:
             await rules.delete(client, obj, waits=True)
             obj.metadata.resourceVersion = ""

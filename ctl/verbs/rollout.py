@@ -10,11 +10,11 @@ from control.api.describers.workload import template
 from control.api.kind import label_of
 from control.api.kinds import Kind, by_name
 from control.client import Client, errors
-from ctl.command import cluster_command, dry_run, named_files, output
+from ctl.command import cluster_command, dry_run, output, resolve_files
 from ctl.connecting.context import Context
 from ctl.errors import CtlError
 from ctl.objects.pods import selector_text
-from ctl.objects.resources import named
+from ctl.objects.resources import format_name
 from ctl.parsing import cli
 from ctl.parsing.durations import parse_duration
 from ctl.printing import tabs
@@ -28,7 +28,11 @@ from protos.k8s import core_v1_pb2 as core
 REVISION = "deployment.kubernetes.io/revision"
 CHANGE_CAUSE = "kubernetes.io/change-cause"
 RESTARTED_AT = "kubectl.kubernetes.io/restartedAt"
-BY_OTHERS = (REVISION, "deployment.kubernetes.io/desired-replicas", "kubectl.kubernetes.io/last-applied-configuration")
+PRESERVED_ANNOTATIONS = (
+    REVISION,
+    "deployment.kubernetes.io/desired-replicas",
+    "kubectl.kubernetes.io/last-applied-configuration",
+)
 """Annotations of the controller and of apply, which an undo does not change."""
 POD_TEMPLATE_HASH = "pod-template-hash"
 TEMPLATED = ("Deployment", "DaemonSet", "StatefulSet")
@@ -105,7 +109,7 @@ def status(
 
     async def follow() -> None:
         async with context.client() as client:
-            sources = named_files(files, kustomization)
+            sources = resolve_files(files, kustomization)
             targets = await _objects(context, client, words, TEMPLATED, files=sources, **which)
             try:
                 async with asyncio.timeout(seconds or None):
@@ -223,8 +227,8 @@ def template_in(revision: Any) -> Any:
 def annotations_with(revision: Any, deployment: Any) -> dict[str, str]:
     """The deployment's annotations after an undo: those of the old ReplicaSet, including the change cause."""
     then, now = revision.metadata.annotations, deployment.metadata.annotations
-    preserved = {key: now[key] for key in BY_OTHERS if key in now}
-    return preserved | {key: value for key, value in then.items() if key not in BY_OTHERS}
+    preserved = {key: now[key] for key in PRESERVED_ANNOTATIONS if key in now}
+    return preserved | {key: value for key, value in then.items() if key not in PRESERVED_ANNOTATIONS}
 
 
 async def _revisions(client: Client, obj: Any) -> dict[int, Any]:
@@ -256,10 +260,10 @@ async def history(
             for number in [revision] if revision else sorted(revisions):
                 cli.echo(format_objects(form, [revisions[number]], as_list=False), nl=False, raw=True)
         elif revision:
-            cli.echo(f"{named(kind, obj.metadata.name)} with revision #{revision}")
+            cli.echo(f"{format_name(kind, obj.metadata.name)} with revision #{revision}")
             cli.echo(tabs.layout(template(from_json(template_in(revisions[revision]), core.PodTemplateSpec))), nl=False)
         else:
-            _list(named(kind, obj.metadata.name), revisions)
+            _list(format_name(kind, obj.metadata.name), revisions)
 
 
 def _list(name: str, revisions: dict[int, Any]) -> None:

@@ -4,18 +4,18 @@ from collections.abc import Sequence
 from typing import Any
 
 from control.client import Client
-from ctl.command import dry_run, output, run_in_loop, saving
+from ctl.command import dry_run, output, run_in_loop, save_config
 from ctl.connecting.context import Context
 from ctl.errors import CtlError, Failure
 from ctl.objects.generators import check_name, container, parse_pairs, pod, replication_controller, service
-from ctl.objects.manifests import place
+from ctl.objects.manifests import apply_namespace
 from ctl.parsing import cli
 from ctl.parsing.flags import warn_ignored
 from ctl.verbs.create.storing import create_objects
-from ctl.verbs.patching import patched
+from ctl.verbs.patching import apply_patch
 
 
-def overriding(function: Any) -> Any:
+def override_options(function: Any) -> Any:
     """Add ``--overrides`` and ``--override-type``."""
     kind = cli.option(
         "--override-type", type=cli.choice("merge", "strategic", "json"), default="merge", show_default=True
@@ -41,14 +41,14 @@ def overriding(function: Any) -> Any:
 @cli.option("--image-pull-policy", "pull_policy", type=cli.choice("Always", "IfNotPresent", "Never"))
 @cli.option("-i", "--stdin", "interactive", is_flag=True, help="Keep stdin open, and attach to the container.")
 @cli.option("-t", "--tty", is_flag=True, help="Allocate a terminal for the container.")
-@overriding
+@override_options
 @cli.option("--rm", "remove", is_flag=True, help="With -i: delete the pod afterwards, and exit with its code.")
 @cli.option("--attach/--no-attach", default=None, help="Attach to the container when it runs (default with -i).")
 @cli.option("--annotations", multiple=True, metavar="KEY=VALUE", help="Annotation of the object; repeatable.")
 @cli.option("--privileged", is_flag=True, help="Run the container in privileged mode.")
 @cli.option("--expose", "exposes", is_flag=True, help="Also create a service for --port.")
 @cli.option("-q", "--quiet", is_flag=True, help="Print only the container's output.")
-@saving
+@save_config
 @dry_run
 @output()
 def run(
@@ -101,7 +101,7 @@ def run(
     )
     obj.metadata.annotations.update(parse_pairs(annotations, "--annotations"))
     if overrides:
-        obj = patched(obj, overrides, override_type)
+        obj = apply_patch(obj, overrides, override_type)
     if exposes:
         exposed = service(obj, name, labels=pod_labels)
         if not pod_labels:
@@ -109,7 +109,7 @@ def run(
         create_objects(context, [exposed], dry_run, output_format, saves)
     if attaches and dry_run == "none":
         warn_ignored("for attached containers", {"--output": output_format, "--save-config": saves})
-        place(obj, context.current_namespace(), context.namespace is not None)
+        apply_namespace(obj, context.current_namespace(), context.namespace is not None)
         run_in_loop(context, lambda client: _create_and_attach(client, obj, interactive, tty, remove, quiet))
     else:
         create_objects(context, [obj], dry_run, output_format, saves)
@@ -119,12 +119,12 @@ async def _create_and_attach(client: Client, obj: Any, stdin: bool, tty: bool, r
     import asyncio
 
     from ctl.console.streams import wait_until_running
-    from ctl.verbs.joining import join
+    from ctl.verbs.joining import attach_or_print_log
 
     creation = asyncio.ensure_future(client.create(obj))
     try:
         running = await wait_until_running(client, await asyncio.shield(creation))
-        code = await join(client, running, running.spec.containers[0].name, stdin=stdin, tty=tty)
+        code = await attach_or_print_log(client, running, running.spec.containers[0].name, stdin=stdin, tty=tty)
     finally:
         if remove:
             stored = await creation  # an interrupt may have come before the response

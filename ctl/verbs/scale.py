@@ -15,7 +15,7 @@ from ctl.parsing.flags import expected_version
 from ctl.verbs.targets import Target, find_targets, selection
 from ctl.verbs.writing import write_each
 
-PAUSE_S = 0.2
+POLL_S = 0.2
 """The polling interval for ``--timeout``."""
 
 
@@ -93,4 +93,4 @@ async def _wait(client: Client, target: Target, replicas: int, timeout_s: float)
             return
         if time.monotonic() > deadline:
             raise CtlError("timed out waiting for the condition")
-        time.sleep(PAUSE_S)  # noqa: ASYNC251 - there is no event loop
+        time.sleep(POLL_S)  # noqa: ASYNC251 - there is no event loop

@@ -41,7 +41,7 @@ def containers_of(obj: Any) -> Containers:
     return [*spec.containers, *spec.initContainers]
 
 
-def chosen(containers: Containers, name: str) -> Containers:
+def select_containers(containers: Containers, name: str) -> Containers:
     """The containers named ``name``; ``*`` means all. Raises CtlError."""
     matches = [container for container in containers if name in ("*", container.name)]
     if not matches:
@@ -49,12 +49,12 @@ def chosen(containers: Containers, name: str) -> Containers:
     return matches
 
 
-def targeted(function: Callable[..., Any]) -> Callable[..., Any]:
+def target_options(function: Callable[..., Any]) -> Callable[..., Any]:
     """Add the options that select objects and the output format."""
     return selection(dry_run(output()(local(function))))
 
 
-async def _each(
+async def _update_each(
     context: Context,
     client: Client,
     words: Sequence[str],
@@ -79,7 +79,7 @@ async def _each(
 
 @cluster_command("image")
 @cli.argument("words", nargs=-1, metavar="TYPE/NAME... CONTAINER=IMAGE...")
-@targeted
+@target_options
 async def image(context: Context, client: Client, words: Sequence[str], **how: Any) -> None:
     """Update container images: 'ctl set image deployment/web web=web:v2'; '*=web:v2' updates all containers."""
     objects, changes = split_changes(words, has_files=bool(how["files"]))
@@ -88,10 +88,10 @@ async def image(context: Context, client: Client, words: Sequence[str], **how: A
 
     def edit(obj: Any) -> None:
         for name, value in changes.items():
-            for container in chosen(containers_of(obj), name):
+            for container in select_containers(containers_of(obj), name):
                 container.image = str(value)
 
-    await _each(context, client, objects, edit, "image updated", **how)
+    await _update_each(context, client, objects, edit, "image updated", **how)
 
 
 @cluster_command("env")
@@ -104,7 +104,7 @@ async def image(context: Context, client: Client, words: Sequence[str], **how: A
 @cli.option("--resolve", is_flag=True, help="With --list: resolve references to config maps and secrets.")
 @cli.option("-e", "--env", "more", multiple=True, metavar="KEY=VALUE", help="Variable to set; repeatable.")
 @cli.option("--overwrite/--no-overwrite", default=True, help="Overwrite existing variables (default).")
-@targeted
+@target_options
 async def env(
     context: Context,
     client: Client,
@@ -134,7 +134,7 @@ async def env(
     removed = {key for key, value in changes.items() if value is None}
 
     def edit(obj: Any) -> None:
-        for container in chosen(containers_of(obj), name):
+        for container in select_containers(containers_of(obj), name):
             present = {variable.name for variable in container.env}
             if not overwrite and (duplicates := [variable.name for variable in added if variable.name in present]):
                 raise CtlError(f"'{duplicates[0]}' already has a value, and --overwrite is false")
@@ -142,7 +142,7 @@ async def env(
             container.ClearField("env")
             container.env.extend(variable for key, variable in variables.items() if key not in removed)
 
-    await _each(context, client, objects, edit, "env updated", **how)
+    await _update_each(context, client, objects, edit, "env updated", **how)
 
 
 async def _variables_from(context: Context, client: Client, source: str, keys: str, prefix: str) -> list[core.EnvVar]:
@@ -167,14 +167,14 @@ async def _variables_from(context: Context, client: Client, source: str, keys: s
 async def _list_env(client: Client, targets: Sequence[Target], name: str, resolve: bool) -> None:
     for target in targets:
         obj = await client.get(target.kind.message, target.name, namespace=target.namespace)
-        for container in chosen(containers_of(obj), name):
+        for container in select_containers(containers_of(obj), name):
             cli.echo(f"# {target.kind.kind} {target.name}, container {container.name}")
             for variable in container.env:
-                value = await _resolved(client, variable, target.namespace) if resolve else None
+                value = await _resolve_value(client, variable, target.namespace) if resolve else None
                 cli.echo(_describe_variable(variable) if value is None else f"{variable.name}={value}")
 
 
-async def _resolved(client: Client, variable: core.EnvVar, namespace: str) -> str | None:
+async def _resolve_value(client: Client, variable: core.EnvVar, namespace: str) -> str | None:
     """The value that a variable has from a config map or secret; None if it is from neither."""
     origin = variable.valueFrom
     if origin.configMapKeyRef.key:
@@ -214,7 +214,7 @@ def _describe_variable(variable: core.EnvVar) -> str:
     metavar="cpu=200m,memory=512Mi",
     help="Resource requests, such as cpu=100m; 0 removes a request.",
 )
-@targeted
+@target_options
 async def resources(
     context: Context, client: Client, words: Sequence[str], name: str, limits: str, requests: str, **how: Any
 ) -> None:
@@ -224,7 +224,7 @@ async def resources(
     updates = {"limits": parse_pairs([limits], "--limits"), "requests": parse_pairs([requests], "--requests")}
 
     def edit(obj: Any) -> None:
-        for container in chosen(containers_of(obj), name):
+        for container in select_containers(containers_of(obj), name):
             for field, amounts in updates.items():
                 present = getattr(container.resources, field)
                 for resource, amount in amounts.items():
@@ -233,12 +233,12 @@ async def resources(
                     else:
                         present[resource].CopyFrom(Quantity(string=amount))
 
-    await _each(context, client, words, edit, "resource requirements updated", **how)
+    await _update_each(context, client, words, edit, "resource requirements updated", **how)
 
 
 @cluster_command("serviceaccount")
 @cli.argument("words", nargs=-1, metavar="TYPE/NAME... ACCOUNT")
-@targeted
+@target_options
 async def service_account(context: Context, client: Client, words: Sequence[str], **how: Any) -> None:
     """Update the service account of pods: 'ctl set serviceaccount deployment/web robot'."""
     objects, account = _last(words, "a service account")
@@ -247,12 +247,12 @@ async def service_account(context: Context, client: Client, words: Sequence[str]
         spec = pod_spec_of(obj)
         spec.serviceAccountName = spec.serviceAccount = account
 
-    await _each(context, client, objects, edit, "serviceaccount updated", **how)
+    await _update_each(context, client, objects, edit, "serviceaccount updated", **how)
 
 
 @cluster_command("selector")
 @cli.argument("words", nargs=-1, metavar="service/NAME... KEY=VALUE,...")
-@targeted
+@target_options
 async def selector(context: Context, client: Client, words: Sequence[str], **how: Any) -> None:
     """Update the selector of a service: 'ctl set selector service/web app=web,tier=front'."""
     objects, text = _last(words, "a selector")
@@ -264,7 +264,7 @@ async def selector(context: Context, client: Client, words: Sequence[str], **how
         obj.spec.selector.clear()
         obj.spec.selector.update(labels)
 
-    await _each(context, client, objects, edit, "selector updated", **how)
+    await _update_each(context, client, objects, edit, "selector updated", **how)
 
 
 @cluster_command("subject")
@@ -272,7 +272,7 @@ async def selector(context: Context, client: Client, words: Sequence[str], **how
 @SUBJECTS[0]
 @SUBJECTS[1]
 @SUBJECTS[2]
-@targeted
+@target_options
 async def subject(
     context: Context,
     client: Client,
@@ -292,7 +292,7 @@ async def subject(
             raise CtlError("setting subject is only supported for RoleBinding/ClusterRoleBinding")
         obj.subjects.extend(item for item in added if item not in obj.subjects)
 
-    await _each(context, client, words, edit, "subjects updated", **how)
+    await _update_each(context, client, words, edit, "subjects updated", **how)
 
 
 def _last(words: Sequence[str], what: str) -> tuple[Sequence[str], str]:

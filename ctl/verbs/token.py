@@ -19,9 +19,9 @@ from ctl.printing.table import render
 from protos.k8s import core_v1_pb2 as core
 
 DAY_S = 86400.0
-SIGNED_S = 30.0
+SIGNATURE_TIMEOUT_S = 30.0
 """How long to wait for the controllers, in seconds. New ones lead once the previous leader's lease expires (15 s)."""
-KEYS_S = 7200.0
+CONTROL_PLANE_TTL_S = 7200.0
 """How long the cluster's keys remain available to a new control plane, as with kubeadm."""
 
 
@@ -54,9 +54,9 @@ async def create(
     servers = _api_servers(context, settings) if settings.members else ""
     for obj in objects(settings, b64encode(ca).decode(), servers):
         await _ensure(client, obj)
-    token = jointokens.make()
+    token = jointokens.generate()
     if ttl is None:
-        ttl = KEYS_S if control_plane else DAY_S
+        ttl = CONTROL_PLANE_TTL_S if control_plane else DAY_S
     expiry = int(time.time() + ttl) if ttl else None
     stored = await client.create(jointokens.to_secret(token, expiry, description))
     address = settings.at(settings.node_ip, "rest")
@@ -70,7 +70,7 @@ async def create(
 
 async def _is_signed(client: Client, token: jointokens.Token) -> bool:
     """Wait for the signature by which ``ctl join`` recognizes the cluster. Controllers need a moment to start."""
-    deadline = time.monotonic() + SIGNED_S
+    deadline = time.monotonic() + SIGNATURE_TIMEOUT_S
     while time.monotonic() < deadline:
         info = await client.get(core.ConfigMap, jointokens.INFO, jointokens.INFO_NAMESPACE)
         if jointokens.SIGNATURE + token.id in info.data:
@@ -82,7 +82,7 @@ async def _is_signed(client: Client, token: jointokens.Token) -> bool:
 def _api_servers(context: Context, settings: Settings) -> str:
     from ctl.local.machines import members  # here: it takes longer to load than most of these commands run
 
-    return ",".join(members.api_servers(members.known(context.layout, settings)))
+    return ",".join(members.api_servers(members.list_known(context.layout, settings)))
 
 
 async def _send_keys(
@@ -92,10 +92,10 @@ async def _send_keys(
     from ctl.local.machines import members, parcel
 
     layout = context.layout
-    settings = members.opened(layout, settings, lambda line: cli.echo(line, err=True))
-    names = members.named(members.known(layout, settings)).split(",")
+    settings = members.enable_peers(layout, settings, lambda line: cli.echo(line, err=True))
+    names = members.format_members(members.list_known(layout, settings)).split(",")
     key = parcel.new_key()
-    sealed = parcel.seal(parcel.Parcel(parcel.read_files(layout), names, parcel.shared(settings)), key)
+    sealed = parcel.seal(parcel.JoinBundle(parcel.read_files(layout), names, parcel.shared(settings)), key)
     for obj in parcel.objects(sealed, token, stored):
         await client.create(obj)
     return key

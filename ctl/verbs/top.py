@@ -5,7 +5,7 @@ from operator import attrgetter
 from typing import TYPE_CHECKING, Any, NamedTuple, Self
 
 from control.api.errors import NotFound
-from control.api.quantity import milli, whole
+from control.api.quantity import ceil_value, milli
 from control.client import Client
 from ctl.command import all_namespaces, cluster_command
 from ctl.connecting.context import Context
@@ -29,7 +29,7 @@ class Usage(NamedTuple):
     @classmethod
     def of(cls, resources: Mapping[str, Any]) -> Self:
         """Read both from a resource list."""
-        return cls(milli(resources["cpu"].string or 0), whole(resources["memory"].string or 0))
+        return cls(milli(resources["cpu"].string or 0), ceil_value(resources["memory"].string or 0))
 
     def cells(self) -> tuple[str, str]:
         """The table cells, in kubectl's units."""
@@ -52,7 +52,7 @@ async def _list_metrics(call: "Awaitable[Page[Any]]") -> list[Any]:
         raise CtlError("Metrics API not available") from None
 
 
-def ordered(rows: Sequence[Row], by: str | None) -> list[Row]:
+def sort_rows(rows: Sequence[Row], by: str | None) -> list[Row]:
     """Sort by name, or the largest first. Pure."""
     rows = sorted(rows)
     return sorted(rows, key=lambda row: -attrgetter(by)(row[1])) if by else rows
@@ -92,7 +92,7 @@ async def pods(
     first = 0 if all_namespaces else 1
     rows = [row for pod in metrics for row in _rows(pod, containers)]
     names = ("NAMESPACE", "POD" if containers else "NAME", *(["NAME"] if containers else []))[first:]
-    cells = [(*key[first:], *used.cells()) for key, used in ordered(rows, sort_by)]
+    cells = [(*key[first:], *used.cells()) for key, used in sort_rows(rows, sort_by)]
     if sums:
         total = Usage(sum(used.cpu for _, used in rows), sum(used.memory for _, used in rows))
         blank = [""] * len(names)
@@ -128,7 +128,7 @@ async def nodes(
     nodes = (await client.list(core.Node)).items
     sizes = {node.metadata.name: node.status.capacity if whole else node.status.allocatable for node in nodes}
     cells = []
-    for (node,), used in ordered([((item.metadata.name,), Usage.of(item.usage)) for item in metrics], sort_by):
+    for (node,), used in sort_rows([((item.metadata.name,), Usage.of(item.usage)) for item in metrics], sort_by):
         available = Usage.of(sizes[node])
         cpu, memory = used.cells()
         cells.append(

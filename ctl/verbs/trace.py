@@ -54,15 +54,15 @@ def rows(spans: Sequence[pb.Span]) -> Iterator[tuple[str, ...]]:
         detail = f" ({span.detail})" if span.detail else ""
         label = f"{span.name}{detail}{' FAILED' if span.is_error else ''}"
         yield (
-            took(span.offset_seconds),
-            took(span.seconds) if span.seconds else "",
+            format_duration(span.offset_seconds),
+            format_duration(span.seconds) if span.seconds else "",
             bar.ljust(WIDTH),
             span.service,
             label,
         )
 
 
-def took(seconds: float) -> str:
+def format_duration(seconds: float) -> str:
     """``12ms``, ``3.4s``."""
     return f"{seconds * 1000:.0f}ms" if seconds < 1 else f"{seconds:.1f}s" if seconds < 120 else f"{seconds / 60:.0f}m"
 

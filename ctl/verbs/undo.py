@@ -13,30 +13,30 @@ from control.insight.changes import changes
 from ctl.command import cluster_command
 from ctl.connecting.context import Context
 from ctl.errors import CtlError, Failure
-from ctl.objects.resources import named
-from ctl.objects.reversal import ChangedSince, body, fresh, reverted
+from ctl.objects.resources import format_name
+from ctl.objects.reversal import RevertConflict, body, for_recreation, revert_change
 from ctl.parsing import cli
-from ctl.verbs.history import is_component, reference, who
+from ctl.verbs.history import author_of, is_component, reference
 from protos.k8s.authentication_v1_pb2 import SelfSubjectReview
 from protos.knarr import insight_pb2 as pb
 
 VERSIONS = 200
 """How many versions of an object are searched for its last change by a user."""
 
-ANSWER_S = 3.0
+RESPONSE_TIMEOUT_S = 3.0
 """The timeout for listing the writes of one of several API servers, in seconds."""
 
-NOTED_S = 3.0
+AUTHOR_SYNC_S = 3.0
 """The time after which all API servers know the author of a write, in seconds."""
 
-PAUSE_S = 0.3
+POLL_S = 0.3
 
-TRIES = 5
+ATTEMPTS = 5
 """The number of attempts if a write conflicts."""
 
 
 @dataclass(frozen=True)
-class Undoing:
+class UndoPlan:
     """The write that undoes a change: it replaces ``current`` with ``desired``, one of which may be None."""
 
     title: str
@@ -76,7 +76,7 @@ async def undo(context: Context, client: Client, words: Sequence[str], yes: bool
     if not yes and not _confirm():
         raise Failure(1)
     for (ref, versions), plan in zip(targets, plans, strict=True):
-        await _carry_out(client, ref, versions, plan)
+        await _execute(client, ref, versions, plan)
         outcome = "deleted" if plan.desired is None else "created" if plan.current is None else "reverted"
         cli.echo(f"{plan.title} {outcome}")
 
@@ -110,7 +110,7 @@ async def _writes(context: Context, client: Client, request: pb.ChangesRequest) 
     versions = [*(await client.changes(request)).versions]
     for server in context.servers():
         with suppress(errors.ApiError):  # the records of an unreachable server are unavailable
-            async with context.client(True, server, ANSWER_S) as other:
+            async with context.client(True, server, RESPONSE_TIMEOUT_S) as other:
                 versions += (await other.changes(request)).versions
     unique = {(str(version.object), version.resource_version): version for version in versions}
     return sorted(unique.values(), key=lambda version: int(version.resource_version), reverse=True)
@@ -119,18 +119,18 @@ async def _writes(context: Context, client: Client, request: pb.ChangesRequest) 
 async def _wait_for_authors(client: Client, refs: Sequence[pb.ObjectRef]) -> None:
     """Wait until the author of each object's last change is known. Otherwise a change by a cluster component would be
     attributed to a user."""
-    deadline = time.monotonic() + NOTED_S
+    deadline = time.monotonic() + AUTHOR_SYNC_S
     for ref in refs:
         while time.monotonic() < deadline:
             if all(version.user for version in (await client.history(pb.HistoryRequest(object=ref, limit=1))).versions):
                 break
-            time.sleep(PAUSE_S)  # noqa: ASYNC251 - there is no event loop
+            time.sleep(POLL_S)  # noqa: ASYNC251 - there is no event loop
 
 
-async def _plan(client: Client, ref: pb.ObjectRef, versions: set[str]) -> Undoing:
+async def _plan(client: Client, ref: pb.ObjectRef, versions: set[str]) -> UndoPlan:
     """Plan how to revert the writes ``versions`` of an object, or its last change if empty. Raises CtlError."""
     kind = by_message(message_type(ref.api_version, ref.kind))  # also asks for custom kinds
-    title = named(kind, ref.name)
+    title = format_name(kind, ref.name)
     past = (await client.history(pb.HistoryRequest(object=ref, limit=VERSIONS, with_objects=True))).versions[::-1]
     states = [None if v.verb == "delete" else kind.message.FromString(v.content.value) for v in past]
     if versions:
@@ -142,7 +142,7 @@ async def _plan(client: Client, ref: pb.ObjectRef, versions: set[str]) -> Undoin
     before, after, now = states[indexes[0] - 1] if indexes[0] else None, states[indexes[-1]], states[-1]
     if now is None:
         last = next(state for state in reversed(states) if state is not None)
-        return Undoing(title, None, _again(title, last))
+        return UndoPlan(title, None, _recreate(title, last))
     if after is None:
         raise CtlError(f"{title} was deleted, but there is a new one of this name: delete that first")
     if now.metadata.HasField("deletionTimestamp"):
@@ -150,13 +150,15 @@ async def _plan(client: Client, ref: pb.ObjectRef, versions: set[str]) -> Undoin
     if before is None:
         later = [version for version in past[indexes[-1] + 1 :] if not is_component(version)]
         if later:
-            raise CtlError(f"{title} was changed by {who(later[-1])} after it was created: 'ctl delete' deletes it")
-        return Undoing(title, now, None)
+            raise CtlError(
+                f"{title} was changed by {author_of(later[-1])} after it was created: 'ctl delete' deletes it"
+            )
+        return UndoPlan(title, now, None)
     try:
-        data = reverted(to_json(before), to_json(after), to_json(now))
-    except ChangedSince as err:
+        data = revert_change(to_json(before), to_json(after), to_json(now))
+    except RevertConflict as err:
         raise CtlError(f"{title}: a later change to {err} would be lost: use 'ctl edit' instead") from err
-    return Undoing(title, now, from_json(data, kind.message))
+    return UndoPlan(title, now, from_json(data, kind.message))
 
 
 def _is_change(past: Sequence[pb.Version], states: Sequence[Any], at: int) -> bool:
@@ -169,18 +171,18 @@ def _is_change(past: Sequence[pb.Version], states: Sequence[Any], at: int) -> bo
     return before is None or after is None or body(to_json(before)) != body(to_json(after))
 
 
-def _again(title: str, last: Any) -> Any:
+def _recreate(title: str, last: Any) -> Any:
     owner = next((owner for owner in last.metadata.ownerReferences if owner.controller), None)
     if owner is not None:
         raise CtlError(
             f"{title} belonged to {owner.kind} {owner.name}, which replaces it automatically: undo a change to that"
         )
-    return from_json(fresh(to_json(last)), type(last))
+    return from_json(for_recreation(to_json(last)), type(last))
 
 
-async def _carry_out(client: Client, ref: pb.ObjectRef, versions: set[str], plan: Undoing) -> None:
+async def _execute(client: Client, ref: pb.ObjectRef, versions: set[str], plan: UndoPlan) -> None:
     """Write, with the resource version that the plan is based on. Plans again after a conflict."""
-    for _ in range(TRIES):
+    for _ in range(ATTEMPTS):
         try:
             if plan.current is None:
                 await client.create(plan.desired)

@@ -6,7 +6,7 @@ from typing import Any
 from control.api.kind import Kind
 from control.client import Client, errors
 
-TRIES = 5
+ATTEMPTS = 5
 
 
 async def update(
@@ -16,7 +16,7 @@ async def update(
 
     ``dry_run`` is the value of the flag. Raises ApiError, and whatever ``edit`` raises.
     """
-    for last in (*[False] * (TRIES - 1), True):
+    for last in (*[False] * (ATTEMPTS - 1), True):
         obj = await client.get(kind.message, name, namespace=namespace if kind.namespaced else "")
         desired = type(obj).FromString(obj.SerializeToString())
         edit(desired)

@@ -55,10 +55,10 @@ def _print(versions: dict[str, dict[str, str]], output_format: str) -> None:
 
 
 def _server_version(context: Context) -> Any:
-    from knarr.rpc.calls import finish
+    from knarr.rpc.calls import run_blocking
 
     async def request() -> Any:
         async with context.client(blocking=True) as client:
             return await client.version()
 
-    return finish(request())
+    return run_blocking(request())

@@ -13,7 +13,7 @@ from control.client import Client, errors
 from ctl.command import all_namespaces, cluster_command
 from ctl.connecting.context import Context
 from ctl.errors import CtlError
-from ctl.objects.resources import named
+from ctl.objects.resources import format_name
 from ctl.parsing import cli
 from ctl.parsing.durations import parse_duration
 from ctl.verbs.targets import Target, find_targets, selection
@@ -101,7 +101,7 @@ async def _wait(client: Client, target: Target, goal: Goal, timeout_s: float) ->
             await until(client, kind, name, target.namespace, goal, once=timeout_s == 0)
     except TimeoutError:
         raise CtlError(f"timed out waiting for the condition on {kind.plural}/{name}") from None
-    cli.echo(f"{named(kind, name)} condition met")
+    cli.echo(f"{format_name(kind, name)} condition met")
 
 
 async def until(client: Client, kind: Kind, name: str, namespace: str, goal: Goal, once: bool = False) -> None:

@@ -11,15 +11,15 @@ from control.client import Client, errors
 from ctl.command import all_namespaces, cluster_command
 from ctl.connecting.context import Context
 from ctl.errors import CtlError
-from ctl.objects.learning import learn_gateway_api
-from ctl.objects.pods import WORKLOADS, object_named
+from ctl.objects.learning import discover_gateway_api
+from ctl.objects.pods import WORKLOADS, resolve_object
 from ctl.objects.resources import full_name, parse_requests
 from ctl.parsing import cli
 from ctl.printing.output import json_text
 from ctl.verbs.history import reference
 from protos.knarr import insight_pb2 as pb
 
-NAMED = (*WORKLOADS, "cronjobs", "services", "ingresses", "persistentvolumeclaims", "nodes")
+LOOKUP_KINDS = (*WORKLOADS, "cronjobs", "services", "ingresses", "persistentvolumeclaims", "nodes")
 """The kinds in which a bare name is looked up, after pods."""
 WIDTH_MAX = 100
 """Longer lines are hard to read."""
@@ -49,7 +49,7 @@ async def why(
         raise CtlError("--subresource needs --verb, which specifies the action")
     if verb and not words:
         raise CtlError(f"specify a kind or an object, as in 'ctl why --verb {verb} pods'")
-    ref = await _wanted(context, client, words, verb)
+    ref = await _resolve_target(context, client, words, verb)
     if all_namespaces and ref.name:
         raise CtlError("--all-namespaces is for lists: specify the object's namespace with -n")
     if all_namespaces:
@@ -68,7 +68,7 @@ async def why(
         cli.echo(line)
 
 
-async def _wanted(context: Context, client: Client, words: Sequence[str], verb: str) -> pb.ObjectRef:
+async def _resolve_target(context: Context, client: Client, words: Sequence[str], verb: str) -> pb.ObjectRef:
     """The object that the words name; without a name in it, all objects of a kind or of the namespace."""
     if len(words) > 1 or (words and "/" in words[0]):
         return reference(context, words)
@@ -77,7 +77,7 @@ async def _wanted(context: Context, client: Client, words: Sequence[str], verb: 
         return pb.ObjectRef(namespace=namespace)
     try:
         if not verb:  # 'db' or 'job' may be the name of both an object and a kind
-            return reference(context, [full_name(await object_named(client, words[0], namespace, NAMED))])
+            return reference(context, [full_name(await resolve_object(client, words[0], namespace, LOOKUP_KINDS))])
     except (errors.NotFound, errors.Forbidden):
         pass
     try:
@@ -94,10 +94,10 @@ async def _find_gateway_object(client: Client, name: str, namespace: str) -> str
     """``TYPE/NAME`` of the route or the Gateway with this name; "" if there is none."""
     from control.api.gateway import names
 
-    await learn_gateway_api(client)
+    await discover_gateway_api(client)
     installed = [resource for resource in (*names.ROUTES.values(), names.GATEWAYS) if resource in KNOWN.defined()]
     with suppress(errors.NotFound, errors.Forbidden):
-        return full_name(await object_named(client, name, namespace, installed)) if installed else ""
+        return full_name(await resolve_object(client, name, namespace, installed)) if installed else ""
     return ""
 
 

@@ -210,7 +210,7 @@ async def serving(resolver: Resolver, tcp: socket.socket, udp: socket.socket) ->
         streams.close()
 
 
-def bound(address: str, port: int) -> tuple[socket.socket, socket.socket]:
+def bind_sockets(address: str, port: int) -> tuple[socket.socket, socket.socket]:
     """Bind the sockets for :func:`serving` in the calling thread's network namespace. Raises OSError."""
     family = socket.AF_INET6 if ":" in address else socket.AF_INET
     with ExitStack() as stack:

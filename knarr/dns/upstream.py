@@ -10,7 +10,7 @@ from typing import Any
 from knarr.linux import resolver
 
 PORT = 53
-PATIENCE_S = 2.0
+TIMEOUT_S = 2.0
 """The timeout for one server, in seconds."""
 ROUNDS = 2
 """How many times each server is tried over UDP, which may lose datagrams."""
@@ -48,7 +48,7 @@ class Upstream:
         """Return the response to a query. Raises NoAnswer."""
         for server in self.servers() * (1 if tcp else ROUNDS):
             try:
-                async with asyncio.timeout(PATIENCE_S):
+                async with asyncio.timeout(TIMEOUT_S):
                     return await (self._query_tcp(server, query) if tcp else self._query_udp(server, query))
             except (OSError, TimeoutError, EOFError):
                 continue

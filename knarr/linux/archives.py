@@ -21,7 +21,7 @@ from knarr.linux.syncing import sync_paths
 from knarr.linux.trees import remove_tree
 
 CHUNK_BYTES = 256 << 10
-KERNELS = ("dev", "proc", "sys")
+KERNEL_DIRS = ("dev", "proc", "sys")
 """The kernel file systems in the root of a running container. They are archived as empty directories."""
 CAPABILITY = "security.capability"
 _PAX_CAPABILITY = f"SCHILY.xattr.{CAPABILITY}"
@@ -80,7 +80,7 @@ def _walk(root: int, path: str, name: str) -> Iterator[tuple[int, str]]:
                 continue
             with suppress(FileNotFoundError):
                 fd = os.open(child, _PATH_FLAGS, dir_fd=parent)
-                is_kernel_dir = is_root and len(levels) == 1 and child in KERNELS
+                is_kernel_dir = is_root and len(levels) == 1 and child in KERNEL_DIRS
                 skip_contents = is_kernel_dir and os.fstat(fd).st_dev != os.fstat(root).st_dev
                 yield from enter(fd, posixpath.join(parent_name, child), skip_contents)
     finally:

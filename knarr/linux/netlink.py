@@ -28,7 +28,7 @@ SO_SNDBUFFORCE = 32
 SEND_BYTES = 1 << 17
 """The largest batch that fits into a socket's default send buffer."""
 RECEIVE_BYTES = 1 << 18
-ANSWER_TIMEOUT = struct.pack("@qq", 10, 0)
+RESPONSE_TIMEOUT = struct.pack("@qq", 10, 0)
 """A struct timeval. It only guards against a kernel bug, because responses are queued before ``sendmsg`` returns."""
 
 HEADER = struct.Struct("=IHHII")  # length, type, flags, sequence, port
@@ -107,7 +107,7 @@ class Netlink:
 
     def __init__(self, family: int = NETLINK_ROUTE) -> None:
         self._socket = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_CLOEXEC, family)
-        self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVTIMEO, ANSWER_TIMEOUT)
+        self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVTIMEO, RESPONSE_TIMEOUT)
         self._socket.bind((0, 0))
         self._sequence = 0
 

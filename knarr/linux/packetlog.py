@@ -9,9 +9,9 @@ import struct
 from collections.abc import Iterator
 
 from knarr.linux.netlink import (
-    ANSWER_TIMEOUT,
     NETLINK_NETFILTER,
     RECEIVE_BYTES,
+    RESPONSE_TIMEOUT,
     Request,
     attr,
     encode,
@@ -22,7 +22,7 @@ from knarr.linux.netlink import (
 
 SUBSYSTEM = 4 << 8
 PACKET, CONFIGURE = 0, 1
-COMMAND, MODE, AT_ONCE = 1, 2, 5
+COMMAND, MODE, QUEUE_THRESHOLD = 1, 2, 5
 BIND, COPY_PACKET = 1, 2
 PAYLOAD = 9
 HEADERS_BYTES = 128
@@ -36,13 +36,13 @@ class PacketLog:
         kind = socket.SOCK_RAW | socket.SOCK_CLOEXEC
         self._socket = socket.socket(socket.AF_NETLINK, kind, NETLINK_NETFILTER)
         self._socket.bind((0, 0))
-        self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVTIMEO, ANSWER_TIMEOUT)
+        self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVTIMEO, RESPONSE_TIMEOUT)
         mode = struct.pack("!IBx", HEADERS_BYTES, COPY_PACKET)
         try:
             for attribute in (
                 attr(COMMAND, bytes([BIND])),
                 attr(MODE, mode),
-                attr(AT_ONCE, struct.pack("!I", 1)),  # do not batch packets
+                attr(QUEUE_THRESHOLD, struct.pack("!I", 1)),  # do not batch packets
             ):
                 self._configure(group, attribute)
         except OSError:

@@ -6,13 +6,13 @@ from collections.abc import Iterable
 from pathlib import Path
 
 TABLE = Path("/proc/self/net/tcp")
-STRANGER = "127.255.255.254"
+OTHER_USER_ADDRESS = "127.255.255.254"
 """The source address of other local users who connect to a rootless cluster. Its table lacks their sockets."""
 
 
 def owner_of(client: tuple[str, int], server: tuple[str, int]) -> int | None:
     """Return the client's user ID. None if the client is not on this host, or does not use IPv4."""
-    if ":" in client[0] or client[0] == STRANGER:
+    if ":" in client[0] or client[0] == OTHER_USER_ADDRESS:
         return None
     with TABLE.open() as lines:
         return find_owner(lines, client, server)
@@ -23,7 +23,7 @@ def find_owner(lines: Iterable[str], client: tuple[str, int], server: tuple[str,
 
     A socket that its process has closed no longer has an inode, and the kernel may show it as owned by root.
     """
-    expected = [_written(client), _written(server)]
+    expected = [_format_address(client), _format_address(server)]
     for line in lines:
         fields = line.split()
         if fields[1:3] == expected and fields[9] != "0":
@@ -31,7 +31,7 @@ def find_owner(lines: Iterable[str], client: tuple[str, int], server: tuple[str,
     return None
 
 
-def _written(address: tuple[str, int]) -> str:
+def _format_address(address: tuple[str, int]) -> str:
     """Format an IPv4 address as the kernel does, in host byte order."""
     host, port = address
     (number,) = struct.unpack("=I", socket.inet_aton(host))

@@ -14,7 +14,7 @@ from ipaddress import ip_address
 from pathlib import Path
 
 NODE = Path("/etc/resolv.conf")
-BEHIND = (
+UPSTREAM_FILES = (
     Path("/run/systemd/resolve/resolv.conf"),
     Path("/run/NetworkManager/no-stub-resolv.conf"),
     Path("/run/dnsmasq/resolv.conf"),
@@ -26,7 +26,7 @@ LOCAL_OPTIONS = frozenset({"trust-ad"})
 
 
 @dataclass(frozen=True)
-class ForPods:
+class PodResolvConf:
     """The text of a resolv.conf for pods. ``missing`` explains why it cannot resolve names; empty if it can."""
 
     text: str
@@ -64,7 +64,7 @@ def is_local(server: str) -> bool:
     return address.is_loopback or address.is_unspecified
 
 
-def for_pods(node: str, behind: Iterable[str]) -> ForPods:
+def for_pods(node: str, behind: Iterable[str]) -> PodResolvConf:
     """Return the resolv.conf for pods with their own network. Pure.
 
     Args:
@@ -74,10 +74,10 @@ def for_pods(node: str, behind: Iterable[str]) -> ForPods:
     """
     node_servers = servers(node)
     if any(not is_local(server) for server in node_servers):
-        return ForPods(_without_local_servers(node))
+        return PodResolvConf(_without_local_servers(node))
     for text in behind:
         if any(not is_local(server) for server in servers(text)):
-            return ForPods(_without_local_servers(text) + _missing_lines(node, text))
+            return PodResolvConf(_without_local_servers(text) + _missing_lines(node, text))
     problem = (
         f"lists only {', '.join(node_servers)}, which containers cannot reach"
         if node_servers
@@ -86,7 +86,7 @@ def for_pods(node: str, behind: Iterable[str]) -> ForPods:
     missing = (
         f"cannot resolve names: the node's resolv.conf {problem}; add a reachable server with 'nameserver ADDRESS'"
     )
-    return ForPods(f"# {missing}\n{_without_local_servers(node)}", missing)
+    return PodResolvConf(f"# {missing}\n{_without_local_servers(node)}", missing)
 
 
 def _without_local_servers(text: str) -> str:
@@ -112,6 +112,6 @@ def read(path: Path = NODE) -> str:
         return ""
 
 
-def read_for_pods(path: Path = NODE) -> ForPods:
+def read_for_pods(path: Path = NODE) -> PodResolvConf:
     """Return the current configuration for pods with their own network. Raises OSError."""
-    return for_pods(read(path), map(read, BEHIND))
+    return for_pods(read(path), map(read, UPSTREAM_FILES))

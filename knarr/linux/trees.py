@@ -126,7 +126,7 @@ class _Level:
         if entry.is_dir(follow_symlinks=False):
             self.waiting.append(entry.name)
 
-    def set_aside(self) -> None:
+    def suspend(self) -> None:
         """Close the directory; :meth:`resume` opens it again."""
         self._identity = os.fstat(self.fd)
         os.close(self.fd)
@@ -163,7 +163,7 @@ def disk_usage(directory: Path) -> tuple[int, int]:
             continue
         size, count = size + child.size, count + child.count
         if len(levels) > OPEN_MAX:
-            current.set_aside()
+            current.suspend()
         levels.append(child)
     return size, count
 

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
     Metadata = Sequence[tuple[str, str]]
 
-OUR_WINDOW_BYTES = frames.WINDOW_MAX
+RECEIVE_WINDOW_BYTES = frames.WINDOW_MAX
 """How much the service may send before we send a WINDOW_UPDATE."""
 READ_BYTES = 1 << 16
 """How much to read at once. It is more than a TLS record, so the TLS library never buffers data that select misses."""
@@ -35,7 +35,9 @@ KEEPALIVE_INTERVAL_S, KEEPALIVE_PROBE_INTERVAL_S, KEEPALIVE_PROBES = 30, 5, 3
 
 NOT_GRPC = "the endpoint does not speak gRPC"
 LOST = "the connection was lost"
-NOT_WELCOME = "the server closed the connection without a response; it may have rejected the client certificate"
+CLOSED_AFTER_HANDSHAKE = (
+    "the server closed the connection without a response; it may have rejected the client certificate"
+)
 
 
 def _connect(endpoint: str, tls: ssl.SSLContext | None, timeout_s: float) -> Any:
@@ -93,14 +95,14 @@ class Connection(Events):
         self._failure = ""
         """Why the call cannot complete. Messages received earlier are still yielded."""
         self._core = Core(self, True, time.monotonic)
-        settings = {frames.SETTINGS_HEADER_TABLE_SIZE: 0, frames.SETTINGS_INITIAL_WINDOW_SIZE: OUR_WINDOW_BYTES}
-        self._core.begin(settings, OUR_WINDOW_BYTES)
+        settings = {frames.SETTINGS_HEADER_TABLE_SIZE: 0, frames.SETTINGS_INITIAL_WINDOW_SIZE: RECEIVE_WINDOW_BYTES}
+        self._core.begin(settings, RECEIVE_WINDOW_BYTES)
 
     def close(self) -> None:
         """Close the connection. This cancels the current call."""
         self._socket.close()
 
-    def may_go_on(self) -> bool:
+    def can_reuse(self) -> bool:
         """Whether another call may use the connection. Bytes received after the last call may be a GOAWAY."""
         from select import select
 
@@ -183,10 +185,10 @@ class Connection(Events):
         except ConnectionResetError:
             data = b""
         if not data:
-            raise ConnectionError(NOT_WELCOME if self._is_secure and not self._core.is_configured else LOST)
+            raise ConnectionError(CLOSED_AFTER_HANDSHAKE if self._is_secure and not self._core.is_configured else LOST)
         try:
             self._core.receive(data)
-        except frames.ConnectionFault as err:
+        except frames.H2ConnectionError as err:
             raise ConnectionError(NOT_GRPC) from err
 
     def on_data(self, stream: Stream, data: bytes, ends: bool) -> None:
@@ -194,7 +196,7 @@ class Connection(Events):
         if ends:  # a gRPC response ends with trailers
             raise ConnectionError(NOT_GRPC)
         self._received += data
-        if stream.received > OUR_WINDOW_BYTES // 4:
+        if stream.received > RECEIVE_WINDOW_BYTES // 4:
             self._core.credit(stream)
 
     def on_headers(self, stream: Stream | None, block: bytes, ends: bool) -> None:

@@ -2,7 +2,7 @@
 
 Loading grpcio and asyncio would take longer than everything else that such a command does. The command's functions are
 ``async`` all the same, so that they also work with grpcio. But a call made here blocks until its response has arrived,
-so its ``await`` never suspends, and :func:`finish` runs such functions without an event loop.
+so its ``await`` never suspends, and :func:`run_blocking` runs such functions without an event loop.
 """
 
 from __future__ import annotations
@@ -55,7 +55,7 @@ def failure_of(err: BaseException) -> CallFailed | None:
     return CallFailed(err.code().name, details, dict(pairs), is_unsent=details.startswith(NOT_CONNECTED))
 
 
-def finish(coroutine: Coroutine[Any, Any, T]) -> T:
+def run_blocking(coroutine: Coroutine[Any, Any, T]) -> T:
     """Run a coroutine that awaits only calls of a :class:`Service`. Raises what the coroutine raises."""
     try:
         coroutine.send(None)
@@ -105,10 +105,10 @@ class Service:
         if method is None:
             raise AttributeError(name)
 
-        def ask(request: Any, metadata: Metadata = (), timeout: float | None = None) -> Answer:
+        def ask(request: Any, metadata: Metadata = (), timeout: float | None = None) -> Response:
             requests = request if method.takes_stream else (request,)
             sent = (message.SerializeToString() for message in requests)
-            return Answer(method.parse, self._call(method.path, sent, metadata, timeout))
+            return Response(method.parse, self._call(method.path, sent, metadata, timeout))
 
         return ask
 
@@ -142,7 +142,7 @@ class Service:
         """Return the previous call's connection if it can be reused, else a new one. Raises CallFailed."""
         idle, self._idle = self._idle, None
         if idle is not None:
-            if idle.may_go_on():
+            if idle.can_reuse():
                 return idle
             idle.close()
         try:
@@ -167,7 +167,7 @@ def _check(trailers: Mapping[str, str]) -> None:
         raise CallFailed(code, unquote(trailers.get("grpc-message", "")), metadata)
 
 
-class Answer:
+class Response:
     """The response to a call: ``await`` returns its only message, ``async for`` yields the messages of a stream."""
 
     def __init__(self, parse: Callable[[bytes], Any], messages: Generator[bytes, None, None]) -> None:
@@ -189,7 +189,7 @@ class Answer:
             return self._parse(message)
         raise StopAsyncIteration
 
-    def each(self) -> Iterator[Any]:
+    def iter_messages(self) -> Iterator[Any]:
         """Yield the messages as they arrive, outside of coroutines. Raises CallFailed."""
         return map(self._parse, self._messages)
 

@@ -27,7 +27,7 @@ Describe = Callable[[Text], Awaitable[None]]
 TEXT_FORMAT = {"Content-Type": "text/plain; version=0.0.4"}
 
 
-async def page(describe: Describe) -> str:
+async def render_page(describe: Describe) -> str:
     """The page's text."""
     text = Text()
     await describe(text)
@@ -35,7 +35,7 @@ async def page(describe: Describe) -> str:
     return text.render()
 
 
-def measured_server(describe: Describe, objection: Callable[[bytes], str] | None = None) -> "SharedServer":
+def metrics_server(describe: Describe, objection: Callable[[bytes], str] | None = None) -> "SharedServer":
     """Like ``serving.new_server``, with a metrics page. ``objection`` returns the reason why the holder of a DER
     certificate may not read it; empty if access is allowed."""
 
@@ -48,7 +48,7 @@ def measured_server(describe: Describe, objection: Callable[[bytes], str] | None
             tls = request.get_extra_info("ssl_object")
             if objection and tls and (denial := objection(tls.getpeercert(binary_form=True))):
                 return web.Response(status=403, text=f"{denial}\n")
-            return web.Response(text=await page(describe), headers=TEXT_FORMAT)
+            return web.Response(text=await render_page(describe), headers=TEXT_FORMAT)
 
         return lambda: web.Server(answer, access_log=None)
 
@@ -71,12 +71,12 @@ def _labels(method: "MethodDescriptor") -> str:
     return f'grpc_method="{method.name}",grpc_service="{method.containing_service.full_name}",grpc_type="{kind}"'
 
 
-def tell_calls(text: Text, server: "http2.Server", methods: Mapping[str, str]) -> None:
+def add_call_metrics(text: Text, server: "http2.Server", methods: Mapping[str, str]) -> None:
     """Add the numbers of gRPC calls, also for methods that were never called.
 
     A series must begin at 0, since Prometheus cannot see the first increase of one that begins at 1.
     """
-    in_flight, handled = server.under_way(), server.handled
+    in_flight, handled = server.in_flight(), server.handled
     started = [(labels, sum(handled[path]) + in_flight[path]) for path, labels in methods.items()]
     text.counters("grpc_server_started_total", "Number of RPCs started on the server.", started)
     ended = [

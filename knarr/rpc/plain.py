@@ -1,6 +1,6 @@
 """Protocol buffer messages without google.protobuf, which takes longer to load than a short command runs.
 
-:func:`contract` creates them from tables, which ``protos/plain.py`` generates from a .proto file with the other code.
+:func:`load_protos` creates them from tables, which ``protos/plain.py`` generates from a .proto file with the other code.
 Supported are strings, bytes, booleans, int64, enumerations, messages of the same file, lists of anything but numbers,
 maps and oneofs.
 
@@ -152,7 +152,7 @@ class Method:
         self.path, self.parse, self.takes_stream = path, parse, takes_stream
 
 
-def contract(tables: Any) -> Any:
+def load_protos(tables: Any) -> Any:
     """Create the messages and methods of a .proto file from ``tables``, its module ``NAME_plain_pb2``.
 
     The result has the message classes as attributes, and in ``services`` the methods of each service, by name.

@@ -56,11 +56,14 @@ CHANNEL_OPTIONS: list[tuple[str, Any]] = [
     ("grpc.enable_http_proxy", 0),
 ]
 
-BY_FILE: tuple[tuple[str, Any], ...] = (("grpc.default_authority", "localhost"), ("grpc.keepalive_time_ms", 310_000))
+UNIX_SOCKET_OPTIONS: tuple[tuple[str, Any], ...] = (
+    ("grpc.default_authority", "localhost"),
+    ("grpc.keepalive_time_ms", 310_000),
+)
 """Options of a channel to a Unix socket. Servers in Go, such as containerd and CSI drivers, end the calls of a client
 that pings more often than every five minutes. Pings are not needed there: the kernel reports when the server exits."""
 
-CONNECT_TIMEOUT_MS, CONNECT_TIMEOUT_HERE_MS = 3_000, 20_000
+CONNECT_TIMEOUT_MS, LOCAL_CONNECT_TIMEOUT_MS = 3_000, 20_000
 """The timeout of one connection attempt, TLS included. A local server gets longer: if it is down, the kernel reports
 that immediately, and if it is slow, each retry would make it slower."""
 
@@ -86,7 +89,7 @@ KEEPALIVE_TIMEOUT_S = 20.0
 """How long the client may take to acknowledge the PING before the server disconnects it and cancels its calls."""
 
 
-def later_wins(*options: Sequence[tuple[str, Any]]) -> list[tuple[str, Any]]:
+def merge_options(*options: Sequence[tuple[str, Any]]) -> list[tuple[str, Any]]:
     """Merge options; the last value of a name counts. gRPC itself would use the first."""
     return [*{name: value for group in options for name, value in group}.items()]
 
@@ -98,10 +101,13 @@ def open_channel(
     server's certificate. New calls use renewed files. The caller closes it."""
     target = target_of(address)
     is_local = target.startswith(("unix:", "127.", "localhost:", "[::1]:"))
-    timeout_ms = CONNECT_TIMEOUT_HERE_MS if is_local else CONNECT_TIMEOUT_MS
+    timeout_ms = LOCAL_CONNECT_TIMEOUT_MS if is_local else CONNECT_TIMEOUT_MS
     # Despite its name, this option is the timeout of one attempt to connect.
-    defaults = [("grpc.min_reconnect_backoff_ms", timeout_ms), *(BY_FILE if target.startswith("unix:") else ())]
-    merged = later_wins(CHANNEL_OPTIONS, defaults, options)
+    defaults = [
+        ("grpc.min_reconnect_backoff_ms", timeout_ms),
+        *(UNIX_SOCKET_OPTIONS if target.startswith("unix:") else ()),
+    ]
+    merged = merge_options(CHANNEL_OPTIONS, defaults, options)
     if tls is None:
         return grpc.aio.insecure_channel(target, options=merged)
     if server_name is not None:
@@ -209,11 +215,11 @@ def unimplemented(servicer: type[S]) -> type[S]:
     base = servicer.__mro__[1]
     for name in vars(base):
         if not name.startswith("_") and name not in vars(servicer):
-            setattr(servicer, name, _refusal(f"{base.__name__.removesuffix('Servicer')}.{name}"))
+            setattr(servicer, name, _unimplemented_handler(f"{base.__name__.removesuffix('Servicer')}.{name}"))
     return servicer
 
 
-def _refusal(rpc: str) -> Any:
+def _unimplemented_handler(rpc: str) -> Any:
     async def refuse(self: Any, request: Any, context: grpc.aio.ServicerContext) -> None:
         await context.abort(grpc.StatusCode.UNIMPLEMENTED, f"{rpc} is not implemented by this knarr version")
 

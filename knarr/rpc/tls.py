@@ -27,7 +27,7 @@ class TLS:
 
     def server_credentials(self) -> ssl.SSLContext:
         """Return a server's TLS context. New connections use changed files. Raises OSError for an unusable file."""
-        return Renewing(self)
+        return ReloadingServerContext(self)
 
     def written_at(self) -> list[int]:
         """Return the modification time of each file, in nanoseconds. Raises OSError."""
@@ -88,16 +88,16 @@ class Reloading(Generic[T]):
         return self._value
 
 
-class Renewing(ssl.SSLContext):
+class ReloadingServerContext(ssl.SSLContext):
     """A server's TLS context. Once its files have changed, new connections get a new context."""
 
-    def __new__(cls, tls: TLS) -> "Renewing":
+    def __new__(cls, tls: TLS) -> "ReloadingServerContext":
         return super().__new__(cls, ssl.PROTOCOL_TLS_SERVER)
 
     def __init__(self, tls: TLS) -> None:
         self._tls, self._written_at = tls, tls.written_at()
         self._protocols: list[str] = []
-        self._successor: Renewing | None = None
+        self._successor: ReloadingServerContext | None = None
         self.minimum_version = ssl.TLSVersion.TLSv1_2
         self.load_cert_chain(tls.cert, tls.key)
         if tls.mutual:
@@ -110,12 +110,12 @@ class Renewing(ssl.SSLContext):
         self._protocols = [*alpn_protocols]
         super().set_alpn_protocols(self._protocols)
 
-    def newest(self) -> "Renewing":
+    def newest(self) -> "ReloadingServerContext":
         """Return the context for a new connection; reload the files if they have changed."""
         current = self._successor or self
         try:
             if self._tls.written_at() != current._written_at:
-                current = Renewing(self._tls)
+                current = ReloadingServerContext(self._tls)
                 current.set_alpn_protocols(self._protocols)
                 self._successor = current
         except OSError as err:  # perhaps not all files are written yet; the next connection tries again
@@ -128,5 +128,5 @@ class Renewing(ssl.SSLContext):
 
 
 def _select_context(connection: ssl.SSLObject, name: str | None, context: ssl.SSLContext) -> None:
-    assert isinstance(context, Renewing)
+    assert isinstance(context, ReloadingServerContext)
     connection.context = context.newest()

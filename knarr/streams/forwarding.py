@@ -15,10 +15,10 @@ from knarr.streams.channels import CLOSE, ChannelProtocol, Messages
 
 log = logging.getLogger(__name__)
 
-Take = Callable[[], Awaitable[bytes]]
+Receive = Callable[[], Awaitable[bytes]]
 """Returns the client's next bytes; empty when the client has closed its half of the connection."""
-Give = Callable[[bytes], Awaitable[None]]
-Carry = Callable[[int, Take, Give], Awaitable[None]]
+Send = Callable[[bytes], Awaitable[None]]
+ForwardConnection = Callable[[int, Receive, Send], Awaitable[None]]
 """Forwards one connection to a port inside the pod, in both directions, until the pod closes it.
 
 Raises OSError, whose text the client sees.
@@ -32,7 +32,9 @@ protocols have no flow control per connection."""
 class ChannelForwarder:
     """Forwards one connection to each of ``ports`` over a WebSocket's channels."""
 
-    def __init__(self, websocket: Messages, protocol: ChannelProtocol, ports: Sequence[int], carry: Carry) -> None:
+    def __init__(
+        self, websocket: Messages, protocol: ChannelProtocol, ports: Sequence[int], carry: ForwardConnection
+    ) -> None:
         self._websocket = websocket
         self._protocol = protocol
         self._ports = ports

@@ -122,7 +122,7 @@ def _service(name: str, front: list[str], kind: int, service: Service, zone: str
             return NO_NAME
         case []:
             if kind == QTYPE.SRV:
-                return _ports(name, service, zone, directory.slices(key))
+                return _srv_records(name, service, zone, directory.slices(key))
             return Answer(_addresses(name, kind, hosts if _is_headless(service) else _cluster_ips(service)))
         case [protocol] if protocol in ("_tcp", "_udp", "_sctp"):
             return NO_DATA
@@ -130,7 +130,7 @@ def _service(name: str, front: list[str], kind: int, service: Service, zone: str
             own = [address for address, known in hosts.items() if known == host]
             return Answer(_addresses(name, kind, own)) if own else NO_NAME
         case [port, protocol] if port.startswith("_") and protocol.startswith("_"):
-            srv = _ports(name, service, zone, directory.slices(key), port[1:], protocol[1:])
+            srv = _srv_records(name, service, zone, directory.slices(key), port[1:], protocol[1:])
             return srv if not srv.records or kind == QTYPE.SRV else NO_DATA
     return NO_NAME
 
@@ -163,7 +163,7 @@ def _fqdn(service: Service | str, zone: str) -> str:
     return f"{name}.{namespace}.svc.{zone}"
 
 
-def _ports(
+def _srv_records(
     name: str, service: Service, zone: str, slices: Sequence[EndpointSlice], port: str = "", protocol: str = ""
 ) -> Answer:
     """Return SRV records for one port, by name and protocol, or for all ports that have a name."""

@@ -8,7 +8,7 @@ from contextlib import asynccontextmanager
 from knarr.dns import server
 from knarr.dns.upstream import PORT, Upstream
 from proxy.dns.records import Directory, authority, resolve
-from proxy.sockets import let_in
+from proxy.sockets import mark_for_firewall
 
 log = logging.getLogger(__name__)
 
@@ -42,8 +42,8 @@ async def serve(resolver: Resolver, address: str) -> None:
 @asynccontextmanager
 async def serving(resolver: Resolver, address: str, port: int = PORT) -> AsyncIterator[int]:
     """Serve UDP and TCP for the duration of the block; yields the port. Raises OSError if it is in use."""
-    tcp, udp = server.bound(address, port)
-    let_in(tcp)
-    let_in(udp)
+    tcp, udp = server.bind_sockets(address, port)
+    mark_for_firewall(tcp)
+    mark_for_firewall(udp)
     async with server.serving(resolver, tcp, udp):
         yield tcp.getsockname()[1]

@@ -5,7 +5,7 @@ from collections.abc import Callable, Coroutine
 from typing import Any
 
 
-class Turn:
+class Handover:
     """Tracks who serves the cluster DNS address: this proxy initially, and whenever no DNS pod is ready."""
 
     def __init__(self) -> None:

@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from proxy.ingress import passwords
-from proxy.ingress.messages import Refusal, header
+from proxy.ingress.messages import LocalResponse, header
 
 VERIFIED_MAX = 1024
 
@@ -20,27 +20,27 @@ class Access:
         self.rules = rules
         self.needs_password = "users" in rules
         realm = re.sub(r'["\\\x00-\x1f\x7f]', "", rules.get("realm", ""))
-        self.unauthorized = Refusal(
+        self.unauthorized = LocalResponse(
             401, "authentication required", [header("www-authenticate", f'Basic realm="{realm}"')]
         )
         self._allow = [ipaddress.ip_network(text) for text in rules.get("allow", ())]
         self._deny = [ipaddress.ip_network(text) for text in rules.get("deny", ())]
         self._verified: set[bytes] = set()
 
-    def check_source(self, address: str) -> Refusal | None:
+    def check_source(self, address: str) -> LocalResponse | None:
         """The response for a client at ``address``, if it is refused whatever its credentials."""
         if self.rules.get("blocked"):
-            return Refusal(503, "the access restrictions of this Ingress cannot be enforced; see its events")
+            return LocalResponse(503, "the access restrictions of this Ingress cannot be enforced; see its events")
         if not self._allow and not self._deny:
             return None
         try:
             source = ipaddress.ip_address(address.removeprefix("::ffff:"))
         except ValueError:
-            return Refusal(403, "the client's address is unknown")
+            return LocalResponse(403, "the client's address is unknown")
         is_allowed = not self._allow or any(source in network for network in self._allow)
         if is_allowed and not any(source in network for network in self._deny):
             return None
-        return Refusal(403, f"access from {source} is forbidden")
+        return LocalResponse(403, f"access from {source} is forbidden")
 
     def is_verified(self, authorization: bytes) -> bool:
         """Whether ``verify`` has accepted this Authorization header before."""

@@ -15,15 +15,15 @@ from proxy.ingress.messages import (
     CLOSE,
     LAST_CHUNK,
     WITHOUT_BODY,
-    Answer,
     Header,
-    Refusal,
+    LocalResponse,
     Request,
+    Response,
     can_switch,
     chunk,
-    fault_of,
-    from_whole_url,
-    refused,
+    serialize_local_response,
+    to_origin_form,
+    validate_request,
     value_of,
     without_upgrade,
 )
@@ -34,7 +34,7 @@ HEAD_BYTES_MAX = 64 << 10
 """The maximum size of a request head."""
 PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 """The connection preface of an HTTP/2 client, sent after ALPN or with prior knowledge (RFC 9113, 3.4)."""
-TOO_LARGE = Refusal(431, f"the request headers must not exceed {HEAD_BYTES_MAX} bytes")
+TOO_LARGE = LocalResponse(431, f"the request headers must not exceed {HEAD_BYTES_MAX} bytes")
 
 
 class ClientConnection(asyncio.Protocol):
@@ -50,8 +50,8 @@ class ClientConnection(asyncio.Protocol):
     def __init__(self, state: ServerState, listener: Listener) -> None:
         self.state, self.listener, self.scheme = state, listener, listener.scheme
         self._parser: Any = HttpRequestParser(self)
-        self._exchanges: deque[PlainExchange] = deque()  # the first is running, the others wait for it (pipelining)
-        self._reading: PlainExchange | None = None  # the one whose request is being read; None within a head
+        self._exchanges: deque[Http1Exchange] = deque()  # the first is running, the others wait for it (pipelining)
+        self._reading: Http1Exchange | None = None  # the one whose request is being read; None within a head
         self._tunnel: Any = None
         self._held: bytes | None = None  # data that followed a request to switch protocols
         self._is_read_closed = False  # nothing more is read
@@ -134,17 +134,17 @@ class ClientConnection(asyncio.Protocol):
         """See asyncio.Protocol: the client is slower than the backend."""
         self.is_full = True
         if self._exchanges:
-            self._exchanges[0].hold_back_backend(True)
+            self._exchanges[0].throttle_backend(True)
 
     def resume_writing(self) -> None:
         """See asyncio.Protocol."""
         self.is_full = False
         if self._exchanges:
-            self._exchanges[0].hold_back_backend(False)
+            self._exchanges[0].throttle_backend(False)
 
     def _begin_cached(self, request: Request, body: bytes) -> None:
         """Begin a request that arrived complete."""
-        exchange = PlainExchange(self, request)
+        exchange = Http1Exchange(self, request)
         exchange.is_whole = True
         if body:
             exchange.body(body)
@@ -169,20 +169,20 @@ class ClientConnection(asyncio.Protocol):
                     self._parser = HttpRequestParser(self)
                     self._parser.feed_data(self._head_again)
             except HttpParserError as err:
-                self._fail(Refusal(400, f"malformed HTTP request: {err}"))
+                self._fail(LocalResponse(400, f"malformed HTTP request: {err}"))
         reading = self._reading
-        if was_between and reading is not None and reading.is_whole and reading.is_sound:
+        if was_between and reading is not None and reading.is_whole and reading.is_valid:
             REQUESTS.learn(received, reading.request)
         if reading is None and self._head_bytes > HEAD_BYTES_MAX:
             self._fail(TOO_LARGE)
 
-    def _fail(self, error: Refusal) -> None:
+    def _fail(self, error: LocalResponse) -> None:
         """Stop reading, and close with an error response. Earlier requests get their responses first."""
         self._is_read_closed = True
         if self._reading is not None and not self._reading.is_whole:
             self._reading.break_off(error)
         elif not (self._exchanges and self._exchanges[-1].is_last):  # data after the last request is ignored
-            self._exchanges.append(PlainExchange(self, Request(is_last=True), error))
+            self._exchanges.append(Http1Exchange(self, Request(is_last=True), error))
             self._exchanges[-1].end()
 
     def on_message_begin(self) -> None:
@@ -206,11 +206,11 @@ class ClientConnection(asyncio.Protocol):
         method, upgrades = parser.get_method(), parser.should_upgrade()
         request = Request(method, self._target, self._headers, is_modern, is_last, upgrades)
         size = len(self._target) + sum(len(name) + len(value) for name, value, _ in self._headers)
-        error = TOO_LARGE if size > HEAD_BYTES_MAX else fault_of(request)
+        error = TOO_LARGE if size > HEAD_BYTES_MAX else validate_request(request)
         if error is None and upgrades and not can_switch(request):
             self._head_again = without_upgrade(request)
             return
-        self._reading = PlainExchange(self, from_whole_url(request), error)
+        self._reading = Http1Exchange(self, to_origin_form(request), error)
         self._exchanges.append(self._reading)
 
     def on_body(self, data: bytes) -> None:
@@ -269,14 +269,14 @@ class ClientConnection(asyncio.Protocol):
         self.transport.pause_reading() if has_enough else self.transport.resume_reading()
 
 
-class PlainExchange(Exchange):
+class Http1Exchange(Exchange):
     """An HTTP/1.1 request and its response."""
 
     client: ClientConnection
 
     _makes_chunks = False
 
-    def __init__(self, client: ClientConnection, request: Request, error: Refusal | None = None) -> None:
+    def __init__(self, client: ClientConnection, request: Request, error: LocalResponse | None = None) -> None:
         super().__init__(client, request, error)
         self.is_last = request.is_last or error is not None
         """Whether the client's connection is closed after this exchange."""
@@ -288,7 +288,7 @@ class PlainExchange(Exchange):
         is_known = self.request.lines is not None  # see ``heads``
         return not is_known and value_of(self.request.headers, b"transfer-encoding") is not None
 
-    def break_off(self, error: Refusal) -> None:
+    def break_off(self, error: LocalResponse) -> None:
         """Abort, because the rest of the request cannot be read."""
         self.is_whole = self.is_last = True
         if not self.is_begun:
@@ -299,18 +299,18 @@ class PlainExchange(Exchange):
             self._fail(error)
 
     @property
-    def is_sound(self) -> bool:
+    def is_valid(self) -> bool:
         """Whether there is no reason to reject the request."""
         return self._why is None
 
     # -- the response --------------------------------------------------------------------------------------------
 
-    def interim(self, response: Answer) -> None:
+    def interim(self, response: Response) -> None:
         """See Exchange."""
         if self.request.is_modern:
             self._out.append(response.lines + b"\r\n")
 
-    def head(self, response: Answer) -> None:
+    def head(self, response: Response) -> None:
         """See Exchange. This determines how the body is delimited."""
         self.has_head = True
         has_body = response.status not in WITHOUT_BODY and self.request.method != b"HEAD"
@@ -330,7 +330,7 @@ class PlainExchange(Exchange):
         if self._makes_chunks:
             self._out.append(LAST_CHUNK)
 
-    def whole(self, response: Answer, body: bytes) -> None:
+    def whole(self, response: Response, body: bytes) -> None:
         """See Exchange."""
         if not self.is_whole or self.is_last or self._out:
             return super().whole(response, body)
@@ -338,7 +338,7 @@ class PlainExchange(Exchange):
         self.client.transport.write(b"%b\r\n%b" % (response.lines, body))
         return self.flush()
 
-    def join(self, response: Answer, rest: bytes, tunnel: Any) -> Any:
+    def join(self, response: Response, rest: bytes, tunnel: Any) -> Any:
         """See Exchange."""
         if not self.request.upgrades or self._upstream is None:
             return super().join(response, rest, tunnel)
@@ -357,9 +357,9 @@ class PlainExchange(Exchange):
             self.client.transport.write(b"".join(self._out))
             self._out.clear()
 
-    def _write_refusal(self, refusal: Refusal) -> None:
+    def _write_refusal(self, refusal: LocalResponse) -> None:
         self.is_last |= not self.is_whole
-        self.client.transport.write(refused(refusal, self.request.method, self.is_last))
+        self.client.transport.write(serialize_local_response(refusal, self.request.method, self.is_last))
 
     def _break_off(self) -> None:
         if self.request.is_modern:
@@ -370,7 +370,7 @@ class PlainExchange(Exchange):
     def _is_full(self) -> bool:
         return self.client.is_full
 
-    def hold_back_client(self, is_full: bool) -> None:
+    def throttle_client(self, is_full: bool) -> None:
         """See Exchange."""
         self.client.hold_back(is_full)
 

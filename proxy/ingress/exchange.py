@@ -17,10 +17,10 @@ from proxy.ingress.filters import Filter
 from proxy.ingress.messages import (
     HOP_BY_HOP,
     SWITCHING,
-    Answer,
     Header,
-    Refusal,
+    LocalResponse,
     Request,
+    Response,
     end_to_end,
     prepare,
     value_of,
@@ -28,9 +28,9 @@ from proxy.ingress.messages import (
 from proxy.ingress.routes import Route, Router
 from proxy.ingress.state import Listener, ServerState
 from proxy.ingress.upstream import Address
-from proxy.tcp import UNANSWERED
+from proxy.tcp import NO_RESPONSE_ERRORS
 
-REPEATABLE = frozenset((b"GET", b"HEAD", b"OPTIONS", b"TRACE", b"PUT", b"DELETE"))
+IDEMPOTENT_METHODS = frozenset((b"GET", b"HEAD", b"OPTIONS", b"TRACE", b"PUT", b"DELETE"))
 """Methods that may be sent again if a backend has closed its connection (RFC 9110, 9.2.2)."""
 
 
@@ -87,7 +87,7 @@ class Exchange:
     _is_replayable = False
     """``_unsent`` has the whole body, so the request can be sent again."""
 
-    def __init__(self, client: Client, request: Request, error: Refusal | None = None) -> None:
+    def __init__(self, client: Client, request: Request, error: LocalResponse | None = None) -> None:
         """``error`` is the response that rejects the request, if it is invalid."""
         self.client, self.request, self._why = client, request, error
         self.outgoing = request
@@ -111,28 +111,30 @@ class Exchange:
         location = host.decode(errors="replace"), unquote_to_bytes(path).decode(errors="replace")
         router = client.state.routers.get(client.listener.router)
         if router is not None and client.server_name and router.is_misdirected(client.server_name, location[0]):
-            return self._refuse(Refusal(421, f"this connection is for {client.server_name}, not for {location[0]}"))
+            return self._refuse(
+                LocalResponse(421, f"this connection is for {client.server_name}, not for {location[0]}")
+            )
         route = router.route(*location, request) if router is not None else None
         if router is None or route is None:
-            return self._refuse(Refusal(404, f"no route matches {''.join(location)}"))
+            return self._refuse(LocalResponse(404, f"no route matches {''.join(location)}"))
         destination = route.pick()
         self._name, self._filters = destination.target, destination.filters
         if self._filters and (response := self._filter_request()) is not None:
             return self._refuse(response)
         if not self._name:
-            return self._refuse(Refusal(500, "the route is invalid or has no valid backend; see its status"))
+            return self._refuse(LocalResponse(500, "the route is invalid or has no valid backend; see its status"))
         self._balancer = client.state.balancers[self._name]
         if route.timeout_s:
-            timeout_response = Refusal(504, f"{self._name} did not respond within {route.timeout_s:g} s")
+            timeout_response = LocalResponse(504, f"{self._name} did not respond within {route.timeout_s:g} s")
             self._timeout = asyncio.get_running_loop().call_later(route.timeout_s, self._fail, timeout_response)
         return self._authorize(router, route, *location) if router.has_restrictions else self._choose()
 
-    def _filter_request(self) -> Refusal | None:
+    def _filter_request(self) -> LocalResponse | None:
         """Apply the filters to ``outgoing``. Returns the response if one of them responds itself."""
         self.outgoing = prepare(self.request, self.client.address, self.client.scheme)
         for filter_ in self._filters:
             result = filter_.request(self.outgoing, self.client.listener)
-            if isinstance(result, Refusal):
+            if isinstance(result, LocalResponse):
                 return result
             self.outgoing = result
         return None
@@ -143,7 +145,7 @@ class Exchange:
             resolved = posixpath.normpath("/" + path.partition("#")[0].lstrip("/"))
             other = router.route(host, resolved.rstrip("/") + "/" if path.endswith("/") else resolved, self.request)
             if other is not None and other.access not in (None, route.access):
-                return self._refuse(Refusal(400, "the path of a restricted resource must be normalized"))
+                return self._refuse(LocalResponse(400, "the path of a restricted resource must be normalized"))
         access = route.access
         if access is None:
             return self._choose()
@@ -158,14 +160,14 @@ class Exchange:
         self.outgoing = self.outgoing._replace(headers=headers, lines=None)  # backends do not get the password
         if access.is_verified(authorization):
             return self._choose()
-        self.hold_back_client(not self.is_whole)
+        self.throttle_client(not self.is_whole)
         self._connecting = asyncio.get_running_loop().create_task(self._authenticate(access, authorization))
         return None
 
     async def _authenticate(self, access: Access, authorization: bytes) -> None:
         is_valid = await access.verify(authorization)
         self._connecting = None
-        self.hold_back_client(False)
+        self.throttle_client(False)
         if is_valid:
             self._choose()
         else:
@@ -190,16 +192,16 @@ class Exchange:
         slot = self._balancer.pick(self.client.address, self._tried) if self._balancer else None
         if slot is None:
             message = f"no backend of {self._name} responds" if self._tried else f"{self._name} has no ready endpoints"
-            return self._refuse(Refusal(502 if self._tried else 503, message))
+            return self._refuse(LocalResponse(502 if self._tried else 503, message))
         self._slot = slot
         state = self.client.state
         # The backend may be about to close an idle connection. So use one only for requests that can be sent again.
-        can_retry = self.is_whole and self.request.method in REPEATABLE
+        can_retry = self.is_whole and self.request.method in IDEMPOTENT_METHODS
         address = (slot.backend.address, slot.backend.port, state.protocols.get(self._name, ""))
         idle = state.pool.take(address, can_retry)
         if idle is not None:
             return self._send_by(idle)
-        self.hold_back_client(not self.is_whole)
+        self.throttle_client(not self.is_whole)
         self._connecting = asyncio.get_running_loop().create_task(self._connect(address, slot))
         return None
 
@@ -222,14 +224,14 @@ class Exchange:
         if self._is_full():
             upstream.hold_back(True)
         if not self.is_whole:
-            self.hold_back_client(False)
+            self.throttle_client(False)
         self._is_replayable = self.is_whole and upstream.is_used
         if not self._is_replayable:
             self._unsent.clear()
 
     # -- the response --------------------------------------------------------------------------------------------
 
-    def filter(self, response: Answer) -> Answer:
+    def filter(self, response: Response) -> Response:
         """Apply the route's filters to the head of the backend's final response."""
         if not self._filters:
             return response
@@ -238,18 +240,18 @@ class Exchange:
         if upgrades:
             hop_by_hop.append((b"connection", b"upgrade", b"connection"))
         headers = self._filter_headers(end_to_end(response.headers, HOP_BY_HOP, upgrades))
-        return Answer(response.status, response.reason, [*headers, *hop_by_hop])
+        return Response(response.status, response.reason, [*headers, *hop_by_hop])
 
     def _filter_headers(self, headers: Sequence[Header]) -> Sequence[Header]:
         for filter_ in self._filters:
             headers = filter_.response(headers, self.request)
         return headers
 
-    def interim(self, response: Answer) -> None:
+    def interim(self, response: Response) -> None:
         """A response with a status below 200, before the final one."""
         raise NotImplementedError
 
-    def head(self, response: Answer) -> None:
+    def head(self, response: Response) -> None:
         """The final response begins."""
         raise NotImplementedError
 
@@ -261,7 +263,7 @@ class Exchange:
         """The response is complete. ``fields``: its trailers."""
         raise NotImplementedError
 
-    def whole(self, response: Answer, body: bytes) -> None:
+    def whole(self, response: Response, body: bytes) -> None:
         """A final response that arrived complete, with a known length, to a request that is not HEAD."""
         self.head(response)
         if body:
@@ -277,7 +279,7 @@ class Exchange:
             upstream.release(self.is_whole)
             self._complete()
 
-    def join(self, response: Answer, rest: bytes, tunnel: Any) -> Any:
+    def join(self, response: Response, rest: bytes, tunnel: Any) -> Any:
         """Handle an upgrade by the backend. From now on, bytes are forwarded unchanged to ``tunnel`` and to the
         returned transport. Returns None if the client did not request an upgrade."""
         return self.broken("it switched protocols without a request to upgrade")
@@ -286,7 +288,7 @@ class Exchange:
         """Handle the close of the backend connection. ``is_complete``: this also completes the response. ``is_unseen``:
         the backend has not processed the request."""
         self._upstream = None
-        can_retry = self._is_replayable and (is_unseen or self.request.method in REPEATABLE)
+        can_retry = self._is_replayable and (is_unseen or self.request.method in IDEMPOTENT_METHODS)
         if is_complete:
             self.finish()
             self.flush()
@@ -295,12 +297,12 @@ class Exchange:
             self._release_slot()
             self._choose()
         else:
-            self._fail(Refusal(502, f"the backend of {self._name} closed the connection without a response"))
+            self._fail(LocalResponse(502, f"the backend of {self._name} closed the connection without a response"))
 
     def broken(self, reason: str) -> None:
         """The backend's response is invalid."""
         if not self.is_answered:
-            self._fail(Refusal(502, f"the backend of {self._name} sent an invalid response: {reason}"))
+            self._fail(LocalResponse(502, f"the backend of {self._name} sent an invalid response: {reason}"))
 
     def abandon(self) -> None:
         """Cancel the exchange, because the response is no longer needed."""
@@ -313,14 +315,14 @@ class Exchange:
             upstream.release(is_reusable=False)
         self._release_slot()
 
-    def hold_back_backend(self, is_full: bool) -> None:
+    def throttle_backend(self, is_full: bool) -> None:
         """Pause reading from the backend while the write buffer to the client is full (``is_full``)."""
         if self._upstream is not None:
             self._upstream.hold_back(is_full)
 
     # -- completion ----------------------------------------------------------------------------------------------
 
-    def _fail(self, error: Refusal) -> None:
+    def _fail(self, error: LocalResponse) -> None:
         """Abort. A client that has part of the response must see that it is incomplete."""
         self.abandon()
         if self.has_head:
@@ -328,7 +330,7 @@ class Exchange:
         else:
             self._refuse(error)
 
-    def _refuse(self, refusal: Refusal) -> None:
+    def _refuse(self, refusal: LocalResponse) -> None:
         self.is_answered = True
         self._unsent.clear()
         self._write_refusal(refusal._replace(headers=self._filter_headers(refusal.headers)))
@@ -338,7 +340,7 @@ class Exchange:
         """Finish after the response. If the client is still sending its request, first read and discard the rest."""
         self._cancel_timeout()
         self._release_slot()
-        self.hold_back_client(False)
+        self.throttle_client(False)
         if self.is_whole:
             self._done()
 
@@ -353,7 +355,7 @@ class Exchange:
         if failure is None:
             self._balancer.closed(slot)
         else:
-            self._balancer.failed(slot, isinstance(failure, TimeoutError) or failure.errno in UNANSWERED)
+            self._balancer.failed(slot, isinstance(failure, TimeoutError) or failure.errno in NO_RESPONSE_ERRORS)
 
     # -- to the client -------------------------------------------------------------------------------------------
 
@@ -361,7 +363,7 @@ class Exchange:
         """Whether the write buffer to the client is full."""
         raise NotImplementedError
 
-    def hold_back_client(self, is_full: bool) -> None:
+    def throttle_client(self, is_full: bool) -> None:
         """Pause reading the request while the write buffer to the backend is full (``is_full``)."""
         raise NotImplementedError
 
@@ -369,7 +371,7 @@ class Exchange:
         """Send the buffered output."""
         raise NotImplementedError
 
-    def _write_refusal(self, refusal: Refusal) -> None:
+    def _write_refusal(self, refusal: LocalResponse) -> None:
         """Send a complete response of the proxy itself."""
         raise NotImplementedError
 

@@ -10,8 +10,8 @@ from typing import Any, Protocol
 from urllib.parse import quote, quote_from_bytes, unquote_to_bytes
 
 from proxy.ingress.hostnames import split_host
-from proxy.ingress.messages import Header, Refusal, Request, header, value_of
-from proxy.ingress.patterns import compiled
+from proxy.ingress.messages import Header, LocalResponse, Request, header, value_of
+from proxy.ingress.patterns import compile_pattern
 
 UNQUOTED = "/:@!$&'()*+,;=~"
 GROUP = re.compile(r"\$(\d)")
@@ -35,7 +35,7 @@ class Origin(Protocol):
 class Filter:
     """Leaves requests and responses as they are. Subclasses change one or both."""
 
-    def request(self, request: Request, origin: Origin) -> Request | Refusal:
+    def request(self, request: Request, origin: Origin) -> Request | LocalResponse:
         """Return the request for the backend, or a response that replaces it."""
         return request
 
@@ -109,7 +109,7 @@ class Redirect(Filter):
     def __init__(self, spec: Spec, path_match: Spec) -> None:
         self._spec, self._path_match = spec, path_match
 
-    def request(self, request: Request, origin: Origin) -> Refusal:
+    def request(self, request: Request, origin: Origin) -> LocalResponse:
         """See Filter."""
         spec = self._spec
         name, requested_port = split_host((value_of(request.headers, b"host") or b"").decode(errors="replace"))
@@ -119,7 +119,7 @@ class Redirect(Filter):
         authority = spec.get("hostname", name) + ("" if port == DEFAULT_PORTS[scheme] else f":{port}")
         location = f"{scheme}://{authority}".encode() + modify_path(request.target, spec.get("path"), self._path_match)
         text = f"redirecting to {location.decode(errors='replace')}"
-        return Refusal(spec.get("statusCode", 302), text, [(b"location", location, b"location")])
+        return LocalResponse(spec.get("statusCode", 302), text, [(b"location", location, b"location")])
 
 
 def modify_path(target: bytes, modifier: Spec | None, path_match: Spec) -> bytes:
@@ -144,7 +144,7 @@ def modify_path(target: bytes, modifier: Spec | None, path_match: Spec) -> bytes
 def _substitute_groups(path: bytes, template: str, path_match: Spec) -> bytes:
     text = unquote_to_bytes(path).decode(errors="surrogateescape")
     is_pattern = path_match["type"] == "RegularExpressionPrefix"
-    match = compiled(path_match["value"], is_prefix=True).match(text) if is_pattern else None
+    match = compile_pattern(path_match["value"], is_prefix=True).match(text) if is_pattern else None
     groups = (text, *match.groups("")) if match is not None else (text,)
     result = GROUP.sub(lambda found: groups[int(found[1])] if int(found[1]) < len(groups) else "", template)
     return quote_from_bytes(result.encode(errors="surrogateescape"), safe=UNQUOTED).encode()
@@ -157,9 +157,9 @@ class Cors(Filter):
         self._spec = spec
         self._origins = [_split_origin(origin) for origin in spec.get("allowOrigins", ())]
 
-    def request(self, request: Request, origin: Origin) -> Request | Refusal:
+    def request(self, request: Request, origin: Origin) -> Request | LocalResponse:
         """See Filter."""
-        return Refusal(200, "") if _is_preflight(request) else request
+        return LocalResponse(200, "") if _is_preflight(request) else request
 
     def response(self, headers: Sequence[Header], request: Request) -> Sequence[Header]:
         """See Filter."""

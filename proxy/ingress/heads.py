@@ -7,22 +7,22 @@ head is looked up byte for byte, so only heads that the parser has accepted befo
 import re
 from typing import Generic, TypeVar
 
-from proxy.ingress.messages import WITHOUT_BODY, Answer, Request, request_lines, value_of
+from proxy.ingress.messages import WITHOUT_BODY, Request, Response, request_lines, value_of
 
 T = TypeVar("T")
 
-KNOWN_MAX, SEEN_MAX = 256, 4096
+CACHED_MAX, SEEN_MAX = 256, 4096
 HEAD_BYTES_MAX = 2048
 
 
-class Known(dict[bytes, T], Generic[T]):
+class HeadCache(dict[bytes, T], Generic[T]):
     """A cache of parsed heads. It is cleared when it is full."""
 
     def __init__(self) -> None:
         super().__init__()
         self._hashes: set[int] = set()
 
-    def is_again(self, head: bytes) -> bool:
+    def is_repeated(self, head: bytes) -> bool:
         """Whether the head was seen before. Only a repeated head is worth caching."""
         key = hash(head)
         if key in self._hashes:
@@ -34,23 +34,23 @@ class Known(dict[bytes, T], Generic[T]):
 
     def keep(self, head: bytes, parsed: T) -> None:
         """Cache a parsed head."""
-        if len(self) >= KNOWN_MAX:
+        if len(self) >= CACHED_MAX:
             self.clear()
         self[head] = parsed
 
 
-class Answers(Known[Answer]):
+class ResponseCache(HeadCache[Response]):
     """The complete heads of responses whose bodies have a known length."""
 
-    def learn(self, head: bytes, response: Answer | None, length: int) -> None:
+    def learn(self, head: bytes, response: Response | None, length: int) -> None:
         """Remember the head of a complete response whose body had ``length`` bytes."""
         if response is None or response.length != length or response.status < 200 or response.status in WITHOUT_BODY:
             return
-        if self.is_again(head):
+        if self.is_repeated(head):
             self.keep(head, response)
 
 
-class Requests(Known[tuple[Request, int]]):
+class RequestCache(HeadCache[tuple[Request, int]]):
     """The headers of requests that arrived complete, without their request lines, and the lengths of their bodies."""
 
     def find(self, data: bytes) -> tuple[Request, bytes] | None:
@@ -69,12 +69,12 @@ class Requests(Known[tuple[Request, int]]):
         """Remember the headers of ``request``, which the parser has read from ``data``, if that is all there was."""
         start, end = data.find(b"\r\n") + 2, data.find(b"\r\n\r\n") + 4
         head = data[start:end]
-        if self.is_again(head) and FIRST_LINE.match(data) and not request.upgrades:
+        if self.is_repeated(head) and FIRST_LINE.match(data) and not request.upgrades:
             length = int(value_of(request.headers, b"content-length") or 0)
             if length == len(data) - end and value_of(request.headers, b"transfer-encoding") is None:
                 self.keep(head, (request._replace(lines=request_lines(request)), length))
 
 
 FIRST_LINE = re.compile(rb"(GET|HEAD|POST|PUT|PATCH|DELETE|OPTIONS) (/[!-~]*) HTTP/1\.1\r\n")
-REQUESTS = Requests()
-ANSWERS = Answers()
+REQUESTS = RequestCache()
+RESPONSES = ResponseCache()

@@ -18,7 +18,7 @@ from proxy.ingress.plan import INGRESS_SERVICE, Plan, Planner, is_http_service, 
 HTTPS = "https"
 """The name of the service port for TLS; all other ports are for plain HTTP."""
 
-ONLY_TLS = "knarr.dev/ssl-redirect"
+SSL_REDIRECT = "knarr.dev/ssl-redirect"
 """Annotation of an ingress: ``true`` redirects requests that come without TLS to ``https://``."""
 REWRITE = "knarr.dev/rewrite-target"
 """Annotation of an ingress: the path that the backends get in place of the rule's path."""
@@ -106,7 +106,7 @@ def _rewrites(ingress: Ingress) -> list[Plan]:
 def _needs_tls(ingress: Ingress, host: str) -> bool:
     """Whether requests for ``host`` that come without TLS are redirected."""
     annotations = ingress.metadata.annotations
-    if "true" in (annotations.get(ONLY_TLS), annotations.get(f"{NGINX}force-ssl-redirect")):
+    if "true" in (annotations.get(SSL_REDIRECT), annotations.get(f"{NGINX}force-ssl-redirect")):
         return True
     names = {name.lower() for entry in ingress.spec.tls for name in entry.hosts or [""]}
     return annotations.get(f"{NGINX}ssl-redirect") == "true" and not names.isdisjoint(patterns_of(host))

@@ -14,8 +14,8 @@ HOP_BY_HOP = frozenset(
 )
 FORWARDED = frozenset(b"forwarded x-forwarded-for x-forwarded-host x-forwarded-proto x-real-ip".split())
 """Headers that the proxy sets itself, because those of a client cannot be trusted."""
-OURS = HOP_BY_HOP | FORWARDED
-USUAL = frozenset((b"close", b"keep-alive"))
+PROXY_HEADERS = HOP_BY_HOP | FORWARDED
+SIMPLE_CONNECTION_VALUES = frozenset((b"close", b"keep-alive"))
 """Values of "connection" that only name headers which are dropped anyway."""
 END_TO_END = frozenset((b"host", b"content-length"))
 """Headers that a "connection" header cannot remove. Without the length a backend would take a body for a request."""
@@ -31,7 +31,7 @@ HEAD = (
     b"%b %b HTTP/1.1\r\n%b%b"
     b"x-forwarded-for: %b\r\nx-real-ip: %b\r\nx-forwarded-host: %b\r\nx-forwarded-proto: %b\r\n\r\n"
 )
-WHOLE_URL = re.compile(rb"https?://([^/?#]*)(.*)", re.IGNORECASE)
+ABSOLUTE_URL = re.compile(rb"https?://([^/?#]*)(.*)", re.IGNORECASE)
 
 
 class Request(NamedTuple):
@@ -52,7 +52,7 @@ class Request(NamedTuple):
     """``headers`` are those for the backend, including the ones that name the client. See ``prepare``."""
 
 
-class Answer:
+class Response:
     """The head of a response."""
 
     __slots__ = ("_lines", "headers", "length", "reason", "status")
@@ -73,7 +73,7 @@ class Answer:
         return self._lines
 
 
-class Refusal(NamedTuple):
+class LocalResponse(NamedTuple):
     """A response that the proxy generates itself: a status, a message for the body, and additional headers."""
 
     status: int
@@ -105,19 +105,19 @@ def value_of(headers: Iterable[Header], lower_name: bytes) -> bytes | None:
     return None
 
 
-def fault_of(request: Request) -> Refusal | None:
+def validate_request(request: Request) -> LocalResponse | None:
     """Return the reason to reject a request, or None. A backend must never parse it differently from the proxy."""
     hosts, codings = (
         [value for _, value, name in request.headers if name == n] for n in (b"host", b"transfer-encoding")
     )
     if request.method == b"CONNECT":
-        return Refusal(501, "the CONNECT method is not supported")
+        return LocalResponse(501, "the CONNECT method is not supported")
     if len(hosts) > 1 or (request.is_modern and not hosts):  # RFC 9112, 3.2
-        return Refusal(400, "a request must have exactly one Host header")
+        return LocalResponse(400, "a request must have exactly one Host header")
     if codings and not request.is_modern:  # RFC 9112, 6.1
-        return Refusal(400, "HTTP/1.0 has no transfer-encoding")
+        return LocalResponse(400, "HTTP/1.0 has no transfer-encoding")
     if codings and [coding.lower() for coding in codings] != [b"chunked"]:
-        return Refusal(501, "the only supported transfer-encoding is chunked")
+        return LocalResponse(501, "the only supported transfer-encoding is chunked")
     return None
 
 
@@ -135,10 +135,10 @@ def without_upgrade(request: Request) -> bytes:
     return b"%b %b HTTP/1.%d\r\n%b\r\n" % (request.method, request.target, request.is_modern, b"".join(lines))
 
 
-def from_whole_url(request: Request) -> Request:
+def to_origin_form(request: Request) -> Request:
     """Convert a request target from absolute form, as clients send it to a proxy, to origin form. The host is taken
     from the URL (RFC 9112, 3.2.2)."""
-    url = WHOLE_URL.fullmatch(request.target)
+    url = ABSOLUTE_URL.fullmatch(request.target)
     if url is None:
         return request
     host, target = url.groups()
@@ -149,7 +149,7 @@ def from_whole_url(request: Request) -> Request:
 def prepare(request: Request, client: str, scheme: bytes) -> Request:
     """Give a request the headers for the backend, so that filters can change all of them."""
     added = [(name, value, name) for name, value in _forwarded_headers(request, client, scheme)]
-    headers = [*end_to_end(request.headers, OURS, request.upgrades), *added]
+    headers = [*end_to_end(request.headers, PROXY_HEADERS, request.upgrades), *added]
     return request._replace(headers=headers, lines=None, is_prepared=True)
 
 
@@ -175,18 +175,18 @@ def request_head(request: Request, client: str, scheme: bytes, more: bytes = b""
 
 def request_lines(request: Request) -> bytes:
     """The headers of a request for the backend, except those that depend on the client's connection."""
-    return _lines(request.headers, OURS, request.upgrades)
+    return _lines(request.headers, PROXY_HEADERS, request.upgrades)
 
 
-def forwarded(request: Request, client: str, scheme: bytes) -> list[tuple[bytes, bytes]]:
+def request_fields(request: Request, client: str, scheme: bytes) -> list[tuple[bytes, bytes]]:
     """The headers of a request for a backend that speaks HTTP/2: names in lower case, and values."""
     if request.is_prepared:
         return [(name, value) for _, value, name in request.headers if name not in (b"host", b"upgrade")]
-    pairs = [(name, value) for _, value, name in end_to_end(request.headers, OURS | {b"host"})]
+    pairs = [(name, value) for _, value, name in end_to_end(request.headers, PROXY_HEADERS | {b"host"})]
     return pairs + _forwarded_headers(request, client, scheme)
 
 
-def answered(response: Answer) -> list[tuple[bytes, bytes]]:
+def response_fields(response: Response) -> list[tuple[bytes, bytes]]:
     """The headers of a response for a client that speaks HTTP/2: names in lower case, and values."""
     return [(name, value) for _, value, name in end_to_end(response.headers, HOP_BY_HOP)]
 
@@ -208,7 +208,7 @@ def _serialize(headers: Iterable[Header]) -> bytes:
 def end_to_end(headers: Sequence[Header], excluded: frozenset[bytes], upgrades: bool = False) -> list[Header]:
     """Return the end-to-end headers. ``excluded`` are the headers that are always dropped."""
     values = [value for _, value, name in headers if name == b"connection"]
-    if values and (upgrades or len(values) > 1 or values[0].lower() not in USUAL):
+    if values and (upgrades or len(values) > 1 or values[0].lower() not in SIMPLE_CONNECTION_VALUES):
         excluded |= {token.strip().lower() for value in values for token in value.split(b",")} - END_TO_END
         if upgrades:
             excluded -= {b"upgrade"}
@@ -220,7 +220,7 @@ def chunk(data: bytes) -> bytes:
     return b"%x\r\n%b\r\n" % (len(data), data)
 
 
-def refused(response: Refusal, method: bytes, is_last: bool) -> bytes:
+def serialize_local_response(response: LocalResponse, method: bytes, is_last: bool) -> bytes:
     """Build a complete error response. ``is_last``: the connection ends with it."""
     head = response_head(
         response.status, HTTPStatus(response.status).phrase.encode(), response.all_headers, CLOSE * is_last

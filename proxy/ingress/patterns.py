@@ -23,7 +23,7 @@ SHORT = 256
 REPETITION, REPEATED_GROUP = re.compile(r"[*+{]"), re.compile(r"\)[*+{]")
 
 
-class TooSlow(Exception):
+class MatchTimeout(Exception):
     """A match took too long."""
 
 
@@ -53,7 +53,7 @@ class Pattern:
             signal.setitimer(signal.ITIMER_VIRTUAL, MATCH_S)
             match = self._match(path)
             signal.setitimer(signal.ITIMER_VIRTUAL, 0)
-        except TooSlow:
+        except MatchTimeout:
             log.warning("regular expression takes too long: request refused", extra={"path": self.text})
             return None
         finally:
@@ -62,10 +62,10 @@ class Pattern:
 
 
 def _stop(_: int, __: FrameType | None) -> Any:
-    raise TooSlow
+    raise MatchTimeout
 
 
 @lru_cache(maxsize=1024)
-def compiled(text: str, is_prefix: bool = False) -> Pattern:
+def compile_pattern(text: str, is_prefix: bool = False) -> Pattern:
     """The pattern, the same one for the same text."""
     return Pattern(text, is_prefix)

@@ -22,7 +22,7 @@ from control.api.ingress import NAME, NAMESPACE
 from protos.k8s.core_v1_pb2 import Endpoints, Secret, Service, ServicePort
 from protos.k8s.discovery_v1_pb2 import EndpointSlice
 from proxy.services import affinity_of, backends_of, is_port, plan_listeners, policy_of, without_silent
-from proxy.sockets import is_for_machine_only
+from proxy.sockets import is_host_local
 
 INGRESS_SERVICE = f"{NAMESPACE}/{NAME}"
 H2C = "kubernetes.io/h2c"
@@ -111,7 +111,7 @@ class Planner:
         if service is not None and service.spec.type == "ExternalName":
             number = port.port if port is not None else requested if isinstance(requested, int) else 0
             hosts = self.directory.resolve(service.spec.externalName) if is_port(number) else []
-            backends = [[host, number] for host in hosts if not is_for_machine_only(host)]
+            backends = [[host, number] for host in hosts if not is_host_local(host)]
             return {"backends": backends, "policy": "", "affinity_s": 0, "protocol": protocol}
         if service is None or port is None:
             return {"backends": [], "policy": "", "affinity_s": 0}

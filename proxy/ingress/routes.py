@@ -14,7 +14,7 @@ from proxy.ingress import hostnames
 from proxy.ingress.access import Access
 from proxy.ingress.filters import Filter, make_filter
 from proxy.ingress.messages import Request
-from proxy.ingress.patterns import compiled
+from proxy.ingress.patterns import compile_pattern
 
 HOSTS_MAX = 1024
 """The number of Host headers whose routes are cached."""
@@ -90,7 +90,7 @@ def _path_test(path: Mapping[str, str] | None) -> Test:
         prefix = value.rstrip("/")
         below = f"{prefix}/"
         return lambda requested: requested.startswith(below) or requested == prefix
-    return compiled(value, is_prefix=kind == "RegularExpressionPrefix").match
+    return compile_pattern(value, is_prefix=kind == "RegularExpressionPrefix").match
 
 
 def _value_tests(matches: Sequence[Mapping[str, str]], normalize: Callable[[str], str]) -> dict[str, Test]:
@@ -98,7 +98,7 @@ def _value_tests(matches: Sequence[Mapping[str, str]], normalize: Callable[[str]
     tests: dict[str, Test] = {}
     for match in matches:
         value = match.get("value", "")
-        test = compiled(value).match if match.get("type") == "RegularExpression" else value.__eq__
+        test = compile_pattern(value).match if match.get("type") == "RegularExpression" else value.__eq__
         tests.setdefault(normalize(match.get("name", "")), test)
     return tests
 

@@ -113,7 +113,7 @@ class Listeners:
         )
 
 
-class Load:
+class LoadReporter:
     """Reports the share of a CPU that this process uses."""
 
     def __init__(self, writer: asyncio.StreamWriter) -> None:
@@ -137,7 +137,7 @@ async def serve(channel: socket.socket) -> None:
     state = ServerState()
     state.on_first = lambda address: writer.write(f"first {address}\n".encode())
     listeners = Listeners(state, lambda line: writer.write(f"{line}\n".encode()))
-    sweeping = asyncio.create_task(state.sweep(Load(writer).tell))
+    sweeping = asyncio.create_task(state.sweep(LoadReporter(writer).tell))
     is_complete = True
     while True:
         try:

@@ -12,22 +12,22 @@ from typing import TYPE_CHECKING, Any
 
 from httptools import HttpParserError, HttpParserUpgrade, HttpResponseParser
 
-from proxy.ingress.heads import ANSWERS
+from proxy.ingress.heads import RESPONSES
 from proxy.ingress.messages import (
     CHUNKED,
     LAST_CHUNK,
     SWITCHING,
     WITHOUT_BODY,
-    Answer,
     Header,
+    Response,
     chunk,
     request_head,
     value_of,
 )
-from proxy.sockets import is_for_machine_only, keep_alive
+from proxy.sockets import is_host_local, keep_alive
 
 if TYPE_CHECKING:
-    from proxy.ingress.http2.upstream import Call, Shared
+    from proxy.ingress.http2.upstream import Call, Http2Pool
 
 CONNECT_TIMEOUT_S = 5.0
 """How long a backend may take to accept a connection before the next one is tried, in seconds."""
@@ -61,7 +61,7 @@ class Upstream(asyncio.Protocol):
     _ends_with_connection = False
     _sends_chunks = False
     _reason = b""
-    _response: Answer | None = None
+    _response: Response | None = None
 
     def __init__(self, pool: "Pool", address: Address) -> None:
         self.address = address
@@ -120,14 +120,14 @@ class Upstream(asyncio.Protocol):
             return self.transport.abort()  # there was no request
         if self._parser is None:
             end = data.find(b"\r\n\r\n") + 4
-            response = ANSWERS.get(data[:end])
+            response = RESPONSES.get(data[:end])
             if response is not None and response.length == len(data) - end and exchange.request.method != b"HEAD":
                 self._keeps_alive = True
                 return exchange.whole(exchange.filter(response), data[end:])
             self._parser = HttpResponseParser(self)
             self._read(data, exchange)
             if self._keeps_alive and exchange.is_answered:
-                ANSWERS.learn(data[:end], self._response, len(data) - end)
+                RESPONSES.learn(data[:end], self._response, len(data) - end)
         else:
             self._read(data, exchange)
         return exchange.flush()
@@ -136,7 +136,7 @@ class Upstream(asyncio.Protocol):
         try:
             self._parser.feed_data(data)
         except HttpParserUpgrade as upgrade:
-            response = Answer(SWITCHING, self._reason, self._headers)
+            response = Response(SWITCHING, self._reason, self._headers)
             self.tunnel = exchange.join(exchange.filter(response), data[upgrade.args[0] :], self.transport)
         except HttpParserError as err:
             self._keeps_alive = False
@@ -153,12 +153,12 @@ class Upstream(asyncio.Protocol):
     def pause_writing(self) -> None:
         """See asyncio.Protocol: the backend is slower than the client."""
         if self.exchange is not None:
-            self.exchange.hold_back_client(True)
+            self.exchange.throttle_client(True)
 
     def resume_writing(self) -> None:
         """See asyncio.Protocol."""
         if self.exchange is not None:
-            self.exchange.hold_back_client(False)
+            self.exchange.throttle_client(False)
 
     # -- called by the parser ------------------------------------------------------------------------------------
 
@@ -186,7 +186,7 @@ class Upstream(asyncio.Protocol):
             self._headers = [
                 entry for entry in self._headers if entry[2] not in (b"content-length", b"transfer-encoding")
             ]
-        response = self._response = Answer(status, self._reason, self._headers)
+        response = self._response = Response(status, self._reason, self._headers)
         if status < 200:
             return exchange.interim(response)
         self._has_head = True
@@ -217,11 +217,11 @@ class Pool:
         self._idle: dict[Address, list[Upstream]] = defaultdict(list)
 
     @cached_property
-    def _shared(self) -> "Shared":
+    def _shared(self) -> "Http2Pool":
         """The HTTP/2 connections. Most clusters have none, so their code is loaded on first use."""
-        from proxy.ingress.http2.upstream import Shared
+        from proxy.ingress.http2.upstream import Http2Pool
 
-        return Shared(_open)
+        return Http2Pool(_open)
 
     def take(self, address: Address, may_repeat: bool = True) -> "Upstream | Call | None":
         """Return a connection that is open, or None. ``may_repeat``: the request can be sent again if it fails."""
@@ -280,7 +280,7 @@ async def _resolve(host: str) -> list[str]:
     with suppress(ValueError):
         return [str(ip_address(host))]
     entries = await asyncio.get_running_loop().getaddrinfo(host, None, type=socket.SOCK_STREAM)
-    if addresses := [str(entry[4][0]) for entry in entries if not is_for_machine_only(str(entry[4][0]))]:
+    if addresses := [str(entry[4][0]) for entry in entries if not is_host_local(str(entry[4][0]))]:
         return addresses
     raise OSError(f"{host} has no address that ingresses are allowed to use")
 

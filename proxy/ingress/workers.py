@@ -11,9 +11,9 @@ import os
 from collections.abc import Callable
 from contextlib import suppress
 
-from knarr.programs import ended
+from knarr.programs import wait_for_exit
 from proxy.ingress.plan import Plan
-from proxy.workers import Processors, start_worker
+from proxy.workers import CpuMonitor, start_worker
 
 log = logging.getLogger(__name__)
 
@@ -27,7 +27,7 @@ class Worker:
 
     def __init__(self, on_line: Callable[["Worker", str], None]) -> None:
         self.process, self._socket = start_worker("proxy.ingress.server")
-        self.ending = asyncio.create_task(ended(self.process))
+        self.ending = asyncio.create_task(wait_for_exit(self.process))
         self.load = IDLE  # until its first report
         self._plan: Plan = {}
         self._writer: asyncio.StreamWriter | None = None
@@ -73,7 +73,7 @@ class Workers:
         ``on_unavailable`` for an address that cannot be opened, and without a cause when it has been opened."""
         self._on_first, self._wake, self._on_unavailable = on_first, wake, on_unavailable
         self._processes_max = most or len(os.sched_getaffinity(0))
-        self._cpus, self._idle = Processors(), 0.0
+        self._cpus, self._idle = CpuMonitor(), 0.0
         self.all = [Worker(self.heard)]
         self._leaving: set[asyncio.Task[int]] = set()
 

@@ -20,7 +20,7 @@ from proxy.policy.packetfilter import PacketFilter
 from proxy.policy.ruleset import Closed
 from proxy.services import Listener
 
-OWN = "127.0.0.0/8"
+LOOPBACK = "127.0.0.0/8"
 
 
 class Enforcer:
@@ -34,7 +34,7 @@ class Enforcer:
         """``services`` are the service networks. The first names the table, because clusters may share a host."""
         self._filter = PacketFilter(table_of(services, "policy"))
         # The source addresses of a node's connections to its own services.
-        self._own = ranges.union(span for cidr in (*services, OWN) for span in ranges.network(cidr))
+        self._own = ranges.union(span for cidr in (*services, LOOPBACK) for span in ranges.network(cidr))
         self._client, self._policies = client, Informer(client, NetworkPolicy)
         self._others: Sequence[Informer[Any]] = ()
         self._isolation: Isolation | None = None
@@ -124,7 +124,7 @@ def _close(listener: Listener, isolation: Isolation) -> Listener:
         return listener
 
     def close(backend: Backend) -> Backend:
-        denied = isolation.shut_out(ranges.number(backend.address), listener.protocol, backend.port)
+        denied = isolation.denied_clients(ranges.number(backend.address), listener.protocol, backend.port)
         return backend._replace(closed_to=ranges.union((*backend.closed_to, *denied)) if backend.closed_to else denied)
 
     return replace(listener, backends=tuple(map(close, listener.backends)))

@@ -54,7 +54,7 @@ class Isolation:
     openings: tuple[Openings, ...]
     hosts: Ranges
 
-    def shut_out(self, target: int, protocol: str, port: int) -> Ranges:
+    def denied_clients(self, target: int, protocol: str, port: int) -> Ranges:
         """Return the clients that may not connect to this port of the pod, or any other host, at ``target``."""
         place = self.ingress.get(target)
         senders = tuple(at for at in self._senders if not self._allows_egress(at, target, protocol, port))

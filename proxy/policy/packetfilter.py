@@ -85,7 +85,7 @@ def is_forbidden(connection: Connection, isolation: Isolation, closed: Sequence[
     client, server = connection.client, connection.server
     protocol = NAMES.get(connection.protocol, "")
     is_isolated = client in isolation.egress or server in isolation.ingress
-    if is_isolated and ranges.contains(isolation.shut_out(server, protocol, connection.port), client):
+    if is_isolated and ranges.contains(isolation.denied_clients(server, protocol, connection.port), client):
         return True
     of_node = ANY if ranges.contains(isolation.hosts, server) else None
     return any(

@@ -65,14 +65,14 @@ def replace_table(name: str, isolation: Isolation, closed: Iterable[Closed]) -> 
     other = [*nft.match_ipv4(equal=False), ACCEPT]
     forward = [
         [*nft.match_mark(mark), DROP],
-        [*nft.match_underway(), ACCEPT],
+        [*nft.match_established(), ACCEPT],
         other,
         [*table.match("source", isolation.hosts), ACCEPT],
         table.jump("senders", ADDRESS, [source], _pod_chains(table, "egress", isolation.egress, isolation)),
         table.jump("receivers", ADDRESS, [destination], _pod_chains(table, "ingress", isolation.ingress, isolation)),
     ]
     entering = [
-        [*nft.match_mark(mark, equal=False), *nft.match_underway(), ACCEPT],
+        [*nft.match_mark(mark, equal=False), *nft.match_established(), ACCEPT],
         [*nft.match_device("in", "lo"), ACCEPT],
         other,
         table.jump("services", ADDRESS + NODEPORT, service, services),

@@ -42,7 +42,7 @@ class JWTTokens:
         """Never needed, since ``issue`` returns the finished token."""
         return ""
 
-    def recognise(self, token: str, auth_revision: int) -> Identity | None:
+    def authenticate_token(self, token: str, auth_revision: int) -> Identity | None:
         """See Tokens. The identity has the token's auth revision, which may be outdated."""
         claims = jwt.decode(token, self._signer, self._clock())
         try:

@@ -23,7 +23,7 @@ class Tokens(Protocol):
     def register(self, user: str, random_part: str, index: int) -> str:
         """Create and store the token of the login in the log entry ``index``."""
 
-    def recognise(self, token: str, auth_revision: int) -> Identity | None:
+    def authenticate_token(self, token: str, auth_revision: int) -> Identity | None:
         """The identity of a token; None if the token is unknown or has expired."""
 
     def forget_user(self, user: str) -> None:
@@ -63,7 +63,7 @@ class SimpleTokens:
         self._ends[token] = self._clock() + self._ttl_s
         return token
 
-    def recognise(self, token: str, auth_revision: int) -> Identity | None:
+    def authenticate_token(self, token: str, auth_revision: int) -> Identity | None:
         """See Tokens. Extends the token's life. The identity always gets the latest auth revision."""
         user = self._users.get(token)
         if user is None or self._ends[token] <= self._clock():

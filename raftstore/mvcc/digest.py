@@ -26,6 +26,6 @@ def minus(digest: int, rev: Rev, record: bytes) -> int:
     return digest - (crc32(record) + 1) * (rev * _SPREAD | 1) & _MASK
 
 
-def folded(digest: int) -> int:
+def fold(digest: int) -> int:
     """The checksum folded to the 32 bits of etcd's responses."""
     return (digest ^ digest >> 32) & 0xFFFFFFFF

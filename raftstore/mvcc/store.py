@@ -19,7 +19,7 @@ from raftstore.mvcc.revision import Rev, is_tombstone, main_of, pack
 COMPACTION_STEP = 1000
 """Limit of keys examined and of records removed in one step of a compaction, which takes some milliseconds."""
 
-_QUIET_KEYS = 8192
+_INDEX_SCAN_KEYS_MAX = 8192
 _INDEX_SCAN_REVISIONS_MAX = 8192
 """Up to these limits the history of a range is read through the index, which skips the records of all other keys."""
 
@@ -96,7 +96,7 @@ class Store:
         for rev, record in self.backend.history(pack(revision + 1)):
             if self.index.has(KeyValue.FromString(record).key, rev):
                 value = digest.minus(value, rev, record)
-        return digest.folded(value)
+        return digest.fold(value)
 
     def history(self, start_revision: int, start: bytes, end: bytes | None) -> Iterator[tuple[int, list[Event]]]:
         """Main revisions from ``start_revision`` on, ascending, each with its events for the keys in ``[start, end)``.
@@ -108,7 +108,7 @@ class Store:
             yield main, [self._event(rev, kv) for rev, kv in group if start <= kv.key and (end is None or kv.key < end)]
 
     def _pairs(self, start_revision: int, start: bytes, end: bytes | None) -> Iterator[tuple[Rev, KeyValue]]:
-        if self.index.at_most(start, end) <= _QUIET_KEYS:
+        if self.index.at_most(start, end) <= _INDEX_SCAN_KEYS_MAX:
             revs = self.index.since(start, end, start_revision, _INDEX_SCAN_REVISIONS_MAX)
             if revs is not None:
                 return ((rev, self.load(rev)) for rev in revs)

@@ -2,13 +2,13 @@
 
 from typing import ClassVar
 
-from raftstore.raft.core import Acting, Core, Role
+from raftstore.raft.core import Core, Role, RoleState
 from raftstore.raft.message import Message, MsgApp, MsgHeartbeat, MsgSnap, MsgVote, MsgVoteResp
 from raftstore.raft.quorum import Vote
 from raftstore.raft.types import MemberId
 
 
-class Candidate(Acting):
+class Candidate(RoleState):
     """Requests and counts votes in a term of its own."""
 
     role = Role.CANDIDATE
@@ -87,6 +87,6 @@ class PreCandidate(Candidate):
 
     def _win(self) -> None:
         if self.core.is_promotable():
-            self.core.stand(transfer=False)
+            self.core.become_candidate(transfer=False)
         else:  # a response made it commit a membership change
             self.core.become_follower(self.core.term, 0)

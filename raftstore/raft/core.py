@@ -74,7 +74,7 @@ class Config:
     """Returns a snapshot that the caller can send now, or None if there is none yet. The core then asks again later."""
 
 
-class Acting(ABC):
+class RoleState(ABC):
     """A member's behavior in one role. Before ``step`` is called, the member has adopted the message's term."""
 
     role: ClassVar[Role]
@@ -115,7 +115,7 @@ class Acting(ABC):
 class Core(ABC):
     """State and behavior common to all roles."""
 
-    acting: Acting
+    acting: RoleState
     """The current role."""
 
     def __init__(self, config: Config, log: RaftLog, hard_state: HardState, conf_state: ConfState) -> None:
@@ -156,7 +156,7 @@ class Core(ABC):
         """Start an election if this member may be a candidate."""
 
     @abstractmethod
-    def stand(self, transfer: bool) -> None:
+    def become_candidate(self, transfer: bool) -> None:
         """Begin a real election, after a successful pre-vote if there was one."""
 
     @abstractmethod
@@ -176,7 +176,7 @@ class Core(ABC):
         return self.id in self.conf_state.voters or self.id in self.conf_state.outgoing
 
     @property
-    def patience_ticks(self) -> int:
+    def leader_timeout_ticks(self) -> int:
         """Ticks of silence after which the leader is presumed dead."""
         return 2 * self.config.heartbeat_ticks if self.lost_leader else self.config.election_ticks
 
@@ -188,7 +188,7 @@ class Core(ABC):
         """
         (self.promises if type(message) in _PROMISES else self.outbox).append(message)
 
-    def answer_vote(self, message: MsgVote, granted: bool, term: Term) -> None:
+    def respond_to_vote(self, message: MsgVote, granted: bool, term: Term) -> None:
         """Grant or refuse a vote, and send the commit index.
 
         Without the commit index two members could block each other forever: a removed member that knows of its removal

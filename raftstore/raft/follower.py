@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from typing import ClassVar
 
 from raftstore.errors import check
-from raftstore.raft.core import Acting, Proposal, Role
+from raftstore.raft.core import Proposal, Role, RoleState
 from raftstore.raft.message import (
     MsgApp,
     MsgAppResp,
@@ -22,7 +22,7 @@ from raftstore.raft.message import (
 from raftstore.raft.types import Index, MemberId, ReadState
 
 
-class Follower(Acting):
+class Follower(RoleState):
     """The passive role: respond to the leader, forward requests to it, and watch the election timeout."""
 
     role = Role.FOLLOWER
@@ -45,7 +45,7 @@ class Follower(Acting):
         if not core.lost_leader or not core.config.pre_vote:
             return False
         older = sum(id < core.id for id in core.quorum.voters - {core.lost_leader})
-        return core.silence_ticks == core.patience_ticks + 1 + 2 * older
+        return core.silence_ticks == core.leader_timeout_ticks + 1 + 2 * older
 
     def propose(self, proposals: Sequence[Proposal]) -> Index:
         """Forward the proposals to the leader. Returns 0, since it is not known whether the leader accepts them."""

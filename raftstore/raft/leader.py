@@ -9,7 +9,7 @@ from typing import ClassVar
 
 from raftstore.errors import check
 from raftstore.raft.confchange import ConfChange
-from raftstore.raft.core import Acting, Core, Proposal, ReadOption, Role
+from raftstore.raft.core import Core, Proposal, ReadOption, Role, RoleState
 from raftstore.raft.errors import ConfChangeRefused, ProposalDropped
 from raftstore.raft.log import ENTRY_OVERHEAD_BYTES
 from raftstore.raft.message import (
@@ -29,7 +29,7 @@ from raftstore.raft.read import PendingRead, ReadQueue
 from raftstore.raft.types import Entry, EntryKind, Index, MemberId, ReadState
 
 
-class Leader(Acting):
+class Leader(RoleState):
     """State that only a leader has, discarded when it stops leading."""
 
     role = Role.LEADER
@@ -269,7 +269,7 @@ class Leader(Acting):
         """See ``Node.owes_commit``."""
         return bool(self.progress) and self._sent_commit < self.core.log.committed
 
-    def tell_commit(self, index: Index) -> None:
+    def announce_commit(self, index: Index) -> None:
         """See ``Node.announce_commit``."""
         if self._sent_commit < index:
             self._sent_commit = index

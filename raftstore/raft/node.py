@@ -132,7 +132,7 @@ class Node(Core):
             candidate.ask()
             candidate.vote_for_itself()  # a pre-vote promises nothing
         else:
-            self.stand(transfer)
+            self.become_candidate(transfer)
 
     def is_promotable(self) -> bool:
         return self.is_voter and self.pending_snapshot is None and not self.log.has_unapplied_conf_change()
@@ -185,10 +185,10 @@ class Node(Core):
         """Whether followers would learn this leader's latest commit index only with the next entries."""
         return isinstance(self.acting, Leader) and self.acting.owes_commit
 
-    def tell_commit(self, index: Index) -> None:
+    def announce_commit(self, index: Index) -> None:
         """With ``lazy_commit``: notify followers that the entries up to ``index`` are committed, unless they know."""
         if isinstance(self.acting, Leader):
-            self.acting.tell_commit(index)
+            self.acting.announce_commit(index)
 
     def report_unreachable(self, id: MemberId) -> None:
         """The transport has lost messages to ``id``."""
@@ -319,7 +319,7 @@ class Node(Core):
 
     def _is_under_lease(self) -> bool:
         """Whether this member leads or heard from a leader so recently that no election is needed."""
-        recent = self.role is Role.LEADER or self.silence_ticks < self.patience_ticks
+        recent = self.role is Role.LEADER or self.silence_ticks < self.leader_timeout_ticks
         return self.config.check_quorum and recent
 
     def _on_lower_term(self, m: Message) -> None:
@@ -328,7 +328,7 @@ class Node(Core):
         A delayed vote still tells a candidate what is committed, which holds in every term.
         """
         if type(m) is MsgVote and m.pre:
-            self.answer_vote(m, False, self.term)
+            self.respond_to_vote(m, False, self.term)
         elif type(m) is MsgVoteResp and isinstance(self.acting, Candidate):
             self.acting.note_commit(m)
         elif type(m) in (MsgApp, MsgHeartbeat) and (self.config.check_quorum or self.config.pre_vote):
@@ -345,7 +345,7 @@ class Node(Core):
         free = self.vote == m.sender or (self.vote == 0 and self.leader == 0)
         granted = (free or (m.pre and m.term > self.term)) and self.log.is_up_to_date(m.last_index, m.last_term)
         term = m.term if granted else self.term
-        self.answer_vote(m, granted, term)
+        self.respond_to_vote(m, granted, term)
         if granted and not m.pre:
             self.vote = m.sender
             self.elapsed_ticks = 0
@@ -358,7 +358,7 @@ class Node(Core):
         self.leader = leader
         self.acting = Follower(self)
 
-    def stand(self, transfer: bool) -> None:
+    def become_candidate(self, transfer: bool) -> None:
         self.forget_leader()
         self.term += 1
         self.vote = self.id

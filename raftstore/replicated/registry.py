@@ -69,7 +69,7 @@ async def wait_until_leader(node_id: str) -> None:
     if node_id is None:
         raise ValueError("Node id can not be None!")
     while get_leader() != node_id:
-        await _change()
+        await _wait_for_change()
 
 
 async def acting_replica() -> Replica:
@@ -82,7 +82,7 @@ async def acting_replica() -> Replica:
     try:
         async with asyncio.timeout(config.request_timeout):
             while not _replicas:
-                await _change()
+                await _wait_for_change()
     except TimeoutError as err:
         raise NotRegistered("no node runs in this process: register() one first") from err
     leader = get_leader()
@@ -108,7 +108,7 @@ def _notify_waiters() -> None:
             waiter.set_result(None)
 
 
-async def _change() -> None:
+async def _wait_for_change() -> None:
     waiter = asyncio.get_running_loop().create_future()
     _waiters.add(waiter)
     try:

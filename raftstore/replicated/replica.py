@@ -169,7 +169,7 @@ class Replica:
         while True:
             await asyncio.sleep(self._tick_s)
             self._core.tick()
-            self._driver.stir()
+            self._driver.notify()
 
     def _in_thread(self, work: Callable[..., Any], *args: Any) -> "asyncio.Future[Any]":
         return asyncio.get_running_loop().run_in_executor(self._thread, work, *args)
@@ -259,7 +259,7 @@ class Replica:
         except InvariantBroken as err:  # this runs in a connection's task, so report the error to the node
             self._broken.set_exception(err)
             raise
-        self._driver.stir()
+        self._driver.notify()
 
     async def _watch(self) -> None:
         await self._broken
@@ -269,11 +269,11 @@ class Replica:
             self._core.report_snapshot(message.to, False)
         else:
             self._core.report_unreachable(message.to)
-        self._driver.stir()
+        self._driver.notify()
 
     def _sent(self, message: Message) -> None:
         self._core.report_snapshot(message.to, True)
-        self._driver.stir()
+        self._driver.notify()
 
     @property
     def leading(self) -> MemberId:
@@ -341,7 +341,7 @@ class Replica:
         except (NoLeader, ProposalDropped) as err:
             raise NotALeaderException(f"{self.address} cannot write now: {err}") from err
         future = self._writes.add(id, index)
-        self._driver.stir()
+        self._driver.notify()
         try:
             return await future
         finally:
@@ -373,7 +373,7 @@ class Replica:
         future = self._pending_reads[context] = asyncio.get_running_loop().create_future()
         try:
             index = self._core.read_index(context)
-            self._driver.stir()
+            self._driver.notify()
             if index is not None:
                 return index
             async with asyncio.timeout(self._step_down_s):

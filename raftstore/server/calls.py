@@ -6,7 +6,7 @@ from typing import Any, Protocol, TypeVar
 
 import grpc
 
-from knarr.rpc.http2 import UnaryCall, prompt
+from knarr.rpc.http2 import UnaryCall, fast_path
 from protos.etcd import rpc_pb2 as pb
 from raftstore.command import Kind
 from raftstore.errors import EtcdError, InvariantBroken, LearnerOnly, NoLeader
@@ -17,14 +17,14 @@ from raftstore.server.identity import identify
 _HAS_LEADER = ("hasleader", "true")
 
 
-def asks_for_leader(context: grpc.aio.ServicerContext) -> bool:
+def requires_leader(context: grpc.aio.ServicerContext) -> bool:
     """Whether the caller requests that the call fail, rather than wait, if there is no leader."""
     return any((key, value) == _HAS_LEADER for key, value in context.invocation_metadata() or ())
 
 
 def require_leader(context: grpc.aio.ServicerContext) -> None:
     """Called when there is no leader. Raises NoLeader if the caller does not want to wait for one."""
-    if asks_for_leader(context):
+    if requires_leader(context):
         raise NoLeader("this member knows no leader")
 
 
@@ -71,7 +71,7 @@ def unary(method: Method[S]) -> Method[S]:
     return call
 
 
-def at_once(handle: Callable[[S, Any, bytes, UnaryCall], bool]) -> Callable[[Method[S]], Method[S]]:
+def with_fast_path(handle: Callable[[S, Any, bytes, UnaryCall], bool]) -> Callable[[Method[S]], Method[S]]:
     """Give an rpc a fast path, ``handle``, on the native server (``knarr.rpc.http2.fast_path``).
 
     If ``handle`` raises an EtcdError, the call ends with that error's gRPC code and text.
@@ -88,7 +88,7 @@ def at_once(handle: Callable[[S, Any, bytes, UnaryCall], bool]) -> Callable[[Met
             self._member.fail(err)
             raise
 
-    return prompt(attempt)
+    return fast_path(attempt)
 
 
 def write(kind: Kind, check: Callable[[Any], None]) -> Any:
@@ -105,7 +105,7 @@ def write(kind: Kind, check: Callable[[Any], None]) -> Any:
         self._member.submit(kind, request, encoded, identify(self._member, call), answer)
         return True
 
-    @at_once(submit)
+    @with_fast_path(submit)
     @unary
     async def call(self: S, request: Any, context: grpc.aio.ServicerContext) -> Any:
         check(request)

@@ -8,7 +8,7 @@ from protos.etcd import rpc_pb2 as pb
 from protos.etcd import rpc_pb2_grpc as rpc
 from raftstore.member import Member
 from raftstore.server.calls import unary
-from raftstore.server.forward import ask_leader
+from raftstore.server.forward import call_leader
 from raftstore.server.identity import identify
 
 R = TypeVar("R")
@@ -60,6 +60,6 @@ class Cluster(rpc.ClusterServicer):
 
     async def _change(self, method: str, request: Any, response: type[R], context: grpc.aio.ServicerContext) -> R:
         self._member.state_machine.auth.check_admin(identify(self._member, context))
-        changed = await ask_leader(self._member, method, request, response)
+        changed = await call_leader(self._member, method, request, response)
         changed.header.CopyFrom(self._member.header(0))  # type: ignore[attr-defined]
         return changed

@@ -16,7 +16,7 @@ from raftstore.corruption import Report, suspects
 from raftstore.errors import EtcdError, StorageError
 from raftstore.limits import HASH_COMPARE_INTERVAL_S
 from raftstore.member import Member
-from raftstore.peers import answer_of, open_peer
+from raftstore.peers import await_peer_call, open_peer
 from raftstore.raft.types import MemberId
 from raftstore.server.forward import hash_of
 
@@ -56,7 +56,7 @@ async def _fetch_hash(member: Member, id: MemberId, revision: int) -> Report | N
         return None
     request = raft_pb2.HashRequest(sender=member.identity, revision=revision)
     try:
-        response = await answer_of(stub.HashKV(request, timeout=_TIMEOUT_S))
+        response = await await_peer_call(stub.HashKV(request, timeout=_TIMEOUT_S))
     except grpc.aio.AioRpcError:
         return None  # the member lags or is unreachable
     return Report(id, response.revision, response.compact_revision, response.hash)

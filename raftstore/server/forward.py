@@ -15,7 +15,7 @@ from raftstore.command import Kind
 from raftstore.corruption import Report
 from raftstore.errors import LeaderChanged, LeaseNotFound, NotLeader, Unimplemented
 from raftstore.member import Member
-from raftstore.peers import answer_of
+from raftstore.peers import await_peer_call
 from raftstore.server.errors import from_wire
 
 _ATTEMPTS = 3
@@ -23,7 +23,7 @@ _ATTEMPTS = 3
 R = TypeVar("R")
 
 
-async def ask_leader(member: Member, method: str, request: Any, response: type[R]) -> R:
+async def call_leader(member: Member, method: str, request: Any, response: type[R]) -> R:
     """Have the leader serve a client's request. Returns a message of type ``response``.
 
     Raises the leader's error, or LeaderChanged.
@@ -45,13 +45,13 @@ async def _forward(member: Member, method: str, request: Any, response: type[R])
         raise LeaderChanged("the leader cannot be reached")
     message = raft_pb2.ForwardRequest(sender=member.identity, method=method, request=request.SerializeToString())
     try:
-        forwarded = await answer_of(stub.Forward(message, timeout=member.config.request_timeout_s))
+        forwarded = await await_peer_call(stub.Forward(message, timeout=member.config.request_timeout_s))
     except grpc.aio.AioRpcError as err:
         raise from_wire(err.code(), err.details() or "") from err
     return response.FromString(forwarded.response)  # type: ignore[attr-defined]
 
 
-async def answer(member: Member, method: str, request: bytes) -> bytes:
+async def serve_forwarded(member: Member, method: str, request: bytes) -> bytes:
     """Serve a request that another member has forwarded. Raises NotLeader and the errors of the request."""
     if method not in _HANDLERS:
         raise Unimplemented(f"this version does not serve forwarded {method} requests")
@@ -100,7 +100,7 @@ async def _time_to_live(member: Member, request: pb.LeaseTimeToLiveRequest) -> p
 
 
 async def _leases(member: Member, request: pb.LeaseLeasesRequest) -> pb.LeaseLeasesResponse:
-    return pb.LeaseLeasesResponse(leases=[pb.LeaseStatus(ID=id) for id in member.leases.by_end()])
+    return pb.LeaseLeasesResponse(leases=[pb.LeaseStatus(ID=id) for id in member.leases.by_expiry()])
 
 
 _HANDLERS: dict[str, Callable[[Member, Any], Awaitable[Any]]] = {

@@ -18,7 +18,7 @@ from google.protobuf import descriptor_pool, json_format, message_factory
 from google.protobuf.message import Message
 
 from knarr.rpc import http2
-from knarr.rpc.http2 import Refused
+from knarr.rpc.http2 import Aborted
 from knarr.rpc.http2.headers import Head
 from raftstore.member import Member
 from raftstore.server.gateway_paths import RPCS
@@ -84,7 +84,7 @@ class Gateway:
         )
         try:
             return await exchange.run(messages)
-        except Refused as refused:
+        except Aborted as refused:
             return await exchange.refuse(refused)
 
 
@@ -115,7 +115,7 @@ class _Exchange:
             await behaviour(request, self)
         return await self._start_stream()
 
-    async def refuse(self, refused: Refused) -> web.StreamResponse:
+    async def refuse(self, refused: Aborted) -> web.StreamResponse:
         """Send an error in etcd's format. In a started stream it is the last line."""
         code, text = refused.code.value[0], refused.text
         status = HTTPStatus(_HTTP_STATUS.get(refused.code, 500))
@@ -156,7 +156,7 @@ class _Exchange:
 
     async def abort(self, code: grpc.StatusCode, details: str = "", trailing_metadata: Any = ()) -> NoReturn:
         """End the call with a status."""
-        raise Refused(code, details)
+        raise Aborted(code, details)
 
     async def write(self, message: Any) -> None:
         """Send one message of a response stream."""
@@ -201,7 +201,7 @@ async def _messages(body: StreamReader, kind: type[Message], bytes_max: int) -> 
     except (ValueError, RecursionError, json_format.Error) as err:
         if not has_valid:
             text = f"the request is not a JSON {kind.DESCRIPTOR.name}: {err}"
-            raise Refused(grpc.StatusCode.INVALID_ARGUMENT, text) from err
+            raise Aborted(grpc.StatusCode.INVALID_ARGUMENT, text) from err
 
 
 async def _values(body: StreamReader, length_max: int) -> AsyncIterator[Any]:
@@ -218,4 +218,4 @@ async def _values(body: StreamReader, length_max: int) -> AsyncIterator[Any]:
 def _check_size(size: int, bytes_max: int) -> None:
     if size > bytes_max:
         text = f"grpc: received message larger than max ({size} vs. {bytes_max})"
-        raise Refused(grpc.StatusCode.RESOURCE_EXHAUSTED, text)
+        raise Aborted(grpc.StatusCode.RESOURCE_EXHAUSTED, text)

@@ -9,7 +9,7 @@ from grpc_health.v1 import health_pb2
 
 from knarr.metrics import Text
 from knarr.rpc import http2
-from knarr.rpc.measured import methods_of, tell_calls
+from knarr.rpc.measured import add_call_metrics, methods_of
 from protos.etcd import election_pb2, lock_pb2
 from protos.etcd import rpc_pb2 as pb
 from raftstore.errors import EtcdError
@@ -171,7 +171,7 @@ def _add_client_metrics(text: Text, server: http2.Server) -> None:
     received, sent = server.traffic()
     text.counter("etcd_network_client_grpc_received_bytes_total", "Bytes received from gRPC clients.", received)
     text.counter("etcd_network_client_grpc_sent_bytes_total", "Bytes sent to gRPC clients.", sent)
-    tell_calls(text, server, _METHODS)
+    add_call_metrics(text, server, _METHODS)
 
 
 _METHODS = methods_of(pb, lock_pb2, election_pb2, health_pb2)

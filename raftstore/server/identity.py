@@ -16,7 +16,7 @@ def identify(member: Member, context: grpc.aio.ServicerContext) -> Identity:
         return ANONYMOUS
     token = _token(context)
     if token:
-        who = member.tokens.recognise(token.removeprefix("Bearer "), auth.revision)
+        who = member.tokens.authenticate_token(token.removeprefix("Bearer "), auth.revision)
         if who is None:
             raise Unauthenticated("this token is unknown or has expired")
         return who

@@ -16,7 +16,7 @@ from raftstore.errors import EtcdError, Unimplemented
 from raftstore.member import Member
 from raftstore.mvcc.range import in_key_order, is_long, read_range, read_slices
 from raftstore.mvcc.txn import execute_txn
-from raftstore.server.calls import at_once, unary, write
+from raftstore.server.calls import unary, with_fast_path, write
 from raftstore.server.errors import refuse
 from raftstore.server.identity import identify
 
@@ -43,7 +43,7 @@ class KV(rpc.KVServicer):
         call.reply(self._read(request))
         return True
 
-    @at_once(_read_fast_path)
+    @with_fast_path(_read_fast_path)
     @unary
     async def Range(self, request: pb.RangeRequest, context: grpc.aio.ServicerContext) -> pb.RangeResponse:
         """Read keys, linearizable unless ``serializable``."""

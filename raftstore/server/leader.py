@@ -31,7 +31,7 @@ async def while_running(member: Member) -> AsyncIterator[None]:
 
 
 @asynccontextmanager
-async def while_led(member: Member) -> AsyncIterator[None]:
+async def while_leader_known(member: Member) -> AsyncIterator[None]:
     """Run the block, and raise NoLeader from it after some election timeouts without a leader."""
     body = asyncio.current_task()
     assert body is not None

@@ -13,7 +13,7 @@ from raftstore.limits import LEASE_TTL_S_MAX
 from raftstore.member import Member
 from raftstore.server.calls import unary
 from raftstore.server.errors import refuse
-from raftstore.server.forward import ask_leader
+from raftstore.server.forward import call_leader
 from raftstore.server.identity import identify
 from raftstore.server.leader import while_running
 
@@ -64,7 +64,7 @@ class Lease(rpc.LeaseServicer):
         state_machine.auth.check_known(who)
         state_machine.guard.check_lease_write(who, id)
         request = pb.LeaseKeepAliveRequest(ID=id)
-        return (await ask_leader(self._member, "LeaseKeepAlive", request, pb.LeaseKeepAliveResponse)).TTL
+        return (await call_leader(self._member, "LeaseKeepAlive", request, pb.LeaseKeepAliveResponse)).TTL
 
     @unary
     async def LeaseTimeToLive(
@@ -76,7 +76,7 @@ class Lease(rpc.LeaseServicer):
         state_machine.auth.check_known(who)
         if request.keys:
             state_machine.guard.check_lease_read(who, request.ID)
-        response = await ask_leader(self._member, "LeaseTimeToLive", request, pb.LeaseTimeToLiveResponse)
+        response = await call_leader(self._member, "LeaseTimeToLive", request, pb.LeaseTimeToLiveResponse)
         response.header.CopyFrom(self._member.header())
         return response
 
@@ -87,7 +87,7 @@ class Lease(rpc.LeaseServicer):
         """All leases, in the order in which they expire."""
         await self._member.linearize()
         self._member.state_machine.guard.check_leases_read(identify(self._member, context))
-        response = await ask_leader(self._member, "LeaseLeases", request, pb.LeaseLeasesResponse)
+        response = await call_leader(self._member, "LeaseLeases", request, pb.LeaseLeasesResponse)
         response.header.CopyFrom(self._member.header())
         return response
 

@@ -17,7 +17,7 @@ from raftstore.errors import EtcdError, InvariantBroken
 from raftstore.member import Member
 from raftstore.peers import REMOVED, Traffic
 from raftstore.server.errors import refuse
-from raftstore.server.forward import answer, hash_of
+from raftstore.server.forward import hash_of, serve_forwarded
 
 _VERSION = "0.1.0"
 
@@ -92,7 +92,7 @@ class Raft(rpc.RaftServicer):
         """Serve a client's request that another member forwarded to this one as the leader."""
         await self._check(request.sender, self._member.id, context)
         try:
-            return pb.ForwardResponse(response=await answer(self._member, request.method, request.request))
+            return pb.ForwardResponse(response=await serve_forwarded(self._member, request.method, request.request))
         except EtcdError as err:
             await refuse(context, err)
 

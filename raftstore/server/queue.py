@@ -18,7 +18,7 @@ from raftstore.mvcc.range import read_range
 from raftstore.server.identity import identify
 from raftstore.server.leader import while_running
 from raftstore.server.lease import free_lease_id
-from raftstore.watch import Encoded, Watcher
+from raftstore.watch import EncodedEvents, Watcher
 
 LEASE_TTL_S = 60
 """TTL of the lease that the server grants if the caller gives none. Nothing renews it."""
@@ -105,7 +105,7 @@ class _ChangeSignal:
         """See Sink."""
         return False
 
-    def deliver(self, watcher: Watcher, events: Encoded) -> None:
+    def deliver(self, watcher: Watcher, events: EncodedEvents) -> None:
         """See Sink."""
         self.rang.set()
 

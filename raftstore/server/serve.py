@@ -16,9 +16,9 @@ from raftstore.config import Config
 from raftstore.limits import (
     KEEPALIVE_INTERVAL_S,
     KEEPALIVE_TIMEOUT_S,
-    PEER_PATIENCE_S,
+    PEER_PING_INTERVAL_S,
+    PEER_PING_TIMEOUT_S,
     PEER_RECEIVE_BYTES_MAX,
-    PEER_SILENCE_S,
     RECEIVE_OVERHEAD_BYTES,
 )
 from raftstore.member import Member, open_member
@@ -81,7 +81,7 @@ async def serve(config: Config) -> None:
 async def serving_peers(member: Member) -> AsyncIterator[None]:
     """Serve other members for the duration of the block."""
     config = member.config
-    limits = (PEER_RECEIVE_BYTES_MAX, PEER_SILENCE_S, PEER_PATIENCE_S)
+    limits = (PEER_RECEIVE_BYTES_MAX, PEER_PING_INTERVAL_S, PEER_PING_TIMEOUT_S)
     server = http2.Server(*limits) if config.front_end == "native" else reference.new_server(*limits)
     raft_pb2_grpc.add_RaftServicer_to_server(Raft(member), server)
     secure = [url for url in config.listen_peer_urls if url.startswith("https:")]

@@ -17,11 +17,11 @@ from raftstore.auth.identity import ANONYMOUS, Identity
 from raftstore.errors import EtcdError, InvariantBroken, LearnerOnly, NoLeader
 from raftstore.limits import RECEIVE_OVERHEAD_BYTES, WATCH_OUTBOX_BYTES_MAX
 from raftstore.member import Member
-from raftstore.server.calls import asks_for_leader
+from raftstore.server.calls import requires_leader
 from raftstore.server.errors import refuse, to_wire
 from raftstore.server.identity import identify
-from raftstore.server.leader import while_led, while_running
-from raftstore.watch import Encoded, Watcher, is_empty_range
+from raftstore.server.leader import while_leader_known, while_running
+from raftstore.watch import EncodedEvents, Watcher, is_empty_range
 
 log = logging.getLogger(__name__)
 
@@ -42,12 +42,12 @@ def add_watch(member: Member, server: grpc.aio.Server) -> None:
                 raise LearnerOnly("a learner serves no watches")
             async with while_running(member):
                 stream = WatchStream(member, lambda: identify(member, context))
-                if not asks_for_leader(context):
+                if not requires_leader(context):
                     await stream.serve(requests, context)
                     return
                 if not member.node.leader:
                     raise NoLeader("this member knows no leader")
-                async with while_led(member):
+                async with while_leader_known(member):
                     await stream.serve(requests, context)
         except EtcdError as err:
             await refuse(context, err)
@@ -156,7 +156,7 @@ class WatchStream:
         """See Sink."""
         return self._outbox_bytes >= WATCH_OUTBOX_BYTES_MAX
 
-    def deliver(self, watcher: Watcher, events: Encoded) -> None:
+    def deliver(self, watcher: Watcher, events: EncodedEvents) -> None:
         """See Sink."""
         self._quiet.discard(watcher.id)
         if not watcher.fragment:

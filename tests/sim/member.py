@@ -132,7 +132,7 @@ class Member:
         role = self.node.role
         self.node.tick()
         self.clock.tick()
-        self.node.tell_commit(self.node.log.committed)
+        self.node.announce_commit(self.node.log.committed)
         if self.node.role is not role:
             self.note("becomes", f"{self.node.role.value} in term {self.node.term}")
         self.pump()

@@ -52,7 +52,7 @@ def routes() -> Iterator[Line]:
     for kind in KNOWN.served():
         if not kind.custom:
             yield f"apiserver {kind.api_version} {kind.plural}", list(kind.subresources)
-    yield "apiserver", [*health.PAGES, *(insight.ROOT + name for name in insight.ROUTES)]
+    yield "apiserver", [*health.ENDPOINTS, *(insight.ROOT + name for name in insight.ROUTES)]
     for name, (methods, _) in NodeApi(nothing, None, {})._routes.items():
         yield f"kubelet /{name}", list(methods)
     yield "store", list(Pages(nothing, None)._pages)

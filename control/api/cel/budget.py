@@ -22,11 +22,11 @@ TICK_COST, TICK_S_MAX = 250, 0.01
 """A budget reads the clock every TICK_COST units. Intervals are capped at TICK_S_MAX, to exclude garbage collection."""
 
 
-class Failed(Exception):
+class ExpressionError(Exception):
     """An expression failed to compile or to evaluate."""
 
 
-class TooCostly(Failed):
+class CostLimitExceeded(ExpressionError):
     """An expression has reached a limit. Unlike other errors, ``||`` and ``&&`` do not ignore this one."""
 
 
@@ -48,11 +48,11 @@ class Budget:
         before, self._clock = self._clock, time.thread_time()
         self.seconds += min((self._clock - before) / _time_scale(), TICK_S_MAX)
         if self.cost > REQUEST_COST_MAX or self.seconds > REQUEST_S_MAX:
-            raise TooCostly("validation failed due to running out of cost budget")
+            raise CostLimitExceeded("validation failed due to running out of cost budget")
         if self.cost > self._cost_max:
-            raise TooCostly("operation cancelled: actual cost limit exceeded")
+            raise CostLimitExceeded("operation cancelled: actual cost limit exceeded")
         if self.seconds > self._seconds_max:
-            raise TooCostly("operation cancelled: actual cost limit exceeded (CPU time)")
+            raise CostLimitExceeded("operation cancelled: actual cost limit exceeded (CPU time)")
         self._next_tick = self.cost + TICK_COST
 
     def run(self, expression: Callable[..., T], *args: object) -> T:
@@ -63,7 +63,7 @@ class Budget:
         try:
             return expression(*args)
         except RecursionError:
-            raise Failed("expression recursion limit exceeded: reduce the nesting") from None
+            raise ExpressionError("expression recursion limit exceeded: reduce the nesting") from None
         finally:
             _budget.reset(token)
             self._cost_max, self._seconds_max = self.cost + cost_left, self.seconds + seconds_left

@@ -8,11 +8,11 @@ from collections.abc import Mapping
 from typing import NamedTuple
 
 from control.api import patterns
-from control.api.cel.budget import BASE_COSTS, STEP_COSTS, Budget, Failed, spend
+from control.api.cel.budget import BASE_COSTS, STEP_COSTS, Budget, ExpressionError, spend
 from control.api.cel.library import OVERLOADS
 from control.api.cel.library.instants import duration, timestamp
 from control.api.cel.overloads import succeeds
-from control.api.cel.syntax import Node, dotted, located, parse
+from control.api.cel.syntax import Node, dotted_name, format_error, parse
 from control.api.cel.types import (
     BOOL,
     DYN,
@@ -20,12 +20,12 @@ from control.api.cel.types import (
     OPEN,
     Type,
     binds,
-    common,
+    common_type,
     is_dynamic,
     list_of,
     map_of,
     optional_of,
-    substituted,
+    substitute,
 )
 from control.api.cel.values import TYPE_NAMES, TYPE_VALUES
 
@@ -40,14 +40,14 @@ LITERALS = {
 """Functions that parse an argument. If the argument is a literal, the checker parses it in advance."""
 
 
-class Checked(NamedTuple):
+class CheckResult(NamedTuple):
     """The type of an expression, and its maximum evaluation cost."""
 
     type: Type
     cost: int
 
 
-def check(text: str, variables: Scope) -> Checked:
+def check(text: str, variables: Scope) -> CheckResult:
     """Type-check an expression. Raises ExpressionError.
 
     An entry of ``variables`` whose name ends in ``{}`` is a type of objects that the expression may construct.
@@ -55,7 +55,7 @@ def check(text: str, variables: Scope) -> Checked:
     checker = _Checker()
     checked = Budget().run(checker.check, parse(text), variables)
     if checker.errors:
-        raise Failed("\n".join(located(text, *error) for error in sorted(checker.errors)[:ERRORS_MAX]))
+        raise ExpressionError("\n".join(format_error(text, *error) for error in sorted(checker.errors)[:ERRORS_MAX]))
     return checked
 
 
@@ -65,22 +65,22 @@ class _Checker:
     def __init__(self) -> None:
         self.errors: list[tuple[int, str]] = []
 
-    def check(self, node: Node, scope: Scope) -> Checked:
+    def check(self, node: Node, scope: Scope) -> CheckResult:
         spend(1)
-        if (name := dotted(node)) in scope or name in TYPE_VALUES:
-            return Checked(scope.get(name, Type("type")), int(name in scope))
+        if (name := dotted_name(node)) in scope or name in TYPE_VALUES:
+            return CheckResult(scope.get(name, Type("type")), int(name in scope))
         match node.kind:
             case "literal":
                 size = len(node.value) if isinstance(node.value, str | bytes) else 1
-                return Checked(Type(TYPE_NAMES[type(node.value)], size=size), 0)
+                return CheckResult(Type(TYPE_NAMES[type(node.value)], size=size), 0)
             case "name":
-                return Checked(self._undeclared(node), 1)
+                return CheckResult(self._undeclared(node), 1)
             case "select" | "has" | "maybe":
                 return self._select(node, scope)
             case "call" | "method":
                 return self._call(node, scope)
             case "logic":
-                return Checked(BOOL, sum(self._test(part, scope) for part in node.parts))
+                return CheckResult(BOOL, sum(self._test(part, scope) for part in node.parts))
             case "choice":
                 return self._choice(node, scope)
             case "list" | "map":
@@ -109,7 +109,7 @@ class _Checker:
         self._expect(node, BOOL, type_)
         return cost
 
-    def _select(self, node: Node, scope: Scope) -> Checked:
+    def _select(self, node: Node, scope: Scope) -> CheckResult:
         operand, cost = self.check(node.parts[0], scope)
         is_optional = operand.name == "optional_type"
         if is_optional:
@@ -123,16 +123,18 @@ class _Checker:
         else:
             field = self._error(node, f"type '{operand}' does not support field selection")
         if node.kind == "has":
-            return Checked(BOOL, cost)
-        return Checked(optional_of(field) if is_optional or node.kind == "maybe" else field, cost + (not is_optional))
+            return CheckResult(BOOL, cost)
+        return CheckResult(
+            optional_of(field) if is_optional or node.kind == "maybe" else field, cost + (not is_optional)
+        )
 
-    def _call(self, node: Node, scope: Scope) -> Checked:
+    def _call(self, node: Node, scope: Scope) -> CheckResult:
         errors = len(self.errors)
         if node.value == "format" and node.parts and node.parts[-1].kind == "list":
             node = node._replace(parts=(*node.parts[:-1], node.parts[-1]._replace(value="mixed")))
         args = [self.check(part, scope) for part in node.parts]
         if node.value not in OVERLOADS:
-            return Checked(self._undeclared(node), 0)
+            return CheckResult(self._undeclared(node), 0)
         types, sizes = [arg.type for arg in args], [arg.type.size for arg in args]
         results, cost = [], 0
         for overload in OVERLOADS[node.value]:
@@ -140,13 +142,13 @@ class _Checker:
             if (overload.is_method, len(overload.params)) == (node.kind == "method", len(args)) and all(
                 binds(*pair, bound) for pair in zip(overload.params, types, strict=True)
             ):
-                results.append(substituted(overload.result, bound, overload.size(*sizes)))
+                results.append(substitute(overload.result, bound, overload.size(*sizes)))
                 cost = max(cost, overload.cost(*sizes) if overload.cost else 1)
         if not results:
             type_names = [*map(str, types)]
             receiver = f"{type_names.pop(0)}." if node.kind == "method" else ""
             applied = f"'{node.value}' applied to '{receiver}({', '.join(type_names)})'"
-            return Checked(self._error(node, f"found no matching overload for {applied}"), 0)
+            return CheckResult(self._error(node, f"found no matching overload for {applied}"), 0)
         if node.value in LITERALS and len(self.errors) == errors:
             self._check_literal(node.value, node.parts[min(1, len(args) - 1)])
         result = (
@@ -154,27 +156,27 @@ class _Checker:
             if results.count(results[0]) == len(results)
             else DYN.sized(max(candidate.size for candidate in results))
         )
-        return Checked(result, cost + sum(arg.cost for arg in args))
+        return CheckResult(result, cost + sum(arg.cost for arg in args))
 
     def _check_literal(self, function: str, arg: Node) -> None:
         if arg.kind == "literal" and isinstance(arg.value, str) and not succeeds(LITERALS[function])(arg.value):
             self._error(arg, f"invalid {function} argument")
 
-    def _choice(self, node: Node, scope: Scope) -> Checked:
+    def _choice(self, node: Node, scope: Scope) -> CheckResult:
         test, then, otherwise = (self.check(part, scope) for part in node.parts)
-        result = common(then.type, otherwise.type)
+        result = common_type(then.type, otherwise.type)
         if result is None or not binds(BOOL, test.type, {}):
             applied = f"'_?_:_' applied to '({test.type}, {then.type}, {otherwise.type})'"
             result = self._error(node, f"found no matching overload for {applied}")
-        return Checked(result, test.cost + max(then.cost, otherwise.cost))
+        return CheckResult(result, test.cost + max(then.cost, otherwise.cost))
 
-    def _entry_value(self, entry: Node, scope: Scope) -> Checked:
+    def _entry_value(self, entry: Node, scope: Scope) -> CheckResult:
         type_, cost = self.check(entry.parts[-1], scope)
-        return Checked(
+        return CheckResult(
             self._expect(entry.parts[-1], optional_of(Type("A")), type_)["A"] if entry.value else type_, cost
         )
 
-    def _aggregate(self, node: Node, scope: Scope) -> Checked:
+    def _aggregate(self, node: Node, scope: Scope) -> CheckResult:
         """A list or map. All items have one type, except in the arguments of ``format``."""
         key, value, cost = OPEN, OPEN, BASE_COSTS[node.kind]
         for entry in node.parts:
@@ -185,36 +187,36 @@ class _Checker:
             value = DYN if node.value == "mixed" else self._unify(entry.parts[-1], value, checked.type)
             cost += checked.cost
         size = len(node.parts)
-        return Checked(list_of(value, size) if node.kind == "list" else map_of(key, value, size), cost)
+        return CheckResult(list_of(value, size) if node.kind == "list" else map_of(key, value, size), cost)
 
     def _unify(self, node: Node, known: Type, actual: Type) -> Type:
-        merged = common(known, actual)
+        merged = common_type(known, actual)
         if merged is None or (OPEN not in (known, actual) and known.name != actual.name):
             self._error(node, f"expected type '{known}' but found '{actual}'")
             return known
         return merged
 
-    def _struct(self, node: Node, scope: Scope) -> Checked:
+    def _struct(self, node: Node, scope: Scope) -> CheckResult:
         """``JSONPatch{op: "add"}``. A type without ``fields`` allows any field, and nested types: ``Object.spec``."""
         head, dot, _ = node.value.partition(".")
         type_, cost = scope.get(f"{head}{{}}"), BASE_COSTS["struct"]
         if type_ is None or (dot and type_.fields):
-            return Checked(self._undeclared(node), 0)
+            return CheckResult(self._undeclared(node), 0)
         for entry in node.parts:
             name, actual = entry.parts[0].value, self._entry_value(entry, scope)
             expected = type_.fields(name) if type_.fields else DYN
             self._expect(entry, expected or self._error(entry, f"undefined field '{name}'"), actual.type)
             cost += actual.cost
-        return Checked(Type(node.value, fields=type_.fields or (lambda _: DYN)), cost)
+        return CheckResult(Type(node.value, fields=type_.fields or (lambda _: DYN)), cost)
 
-    def _macro(self, node: Node, scope: Scope) -> Checked:
+    def _macro(self, node: Node, scope: Scope) -> CheckResult:
         (macro, names), (receiver, cost) = node.value, self.check(node.parts[0], scope)
         if macro in ("bind", "optMap", "optFlatMap"):
             value = receiver if macro == "bind" else self._expect(node, optional_of(Type("A")), receiver)["A"]
             body = self.check(node.parts[1], {**scope, names[0]: value})
             if macro == "optFlatMap":
                 self._expect(node, optional_of(DYN), body.type)
-            return Checked(optional_of(body.type) if macro == "optMap" else body.type, cost + body.cost)
+            return CheckResult(optional_of(body.type) if macro == "optMap" else body.type, cost + body.cost)
         variables = self._loop_variables(node.parts[0], receiver, len(names))
         scope = {**scope, **dict(zip(names, variables, strict=True))}
         step = STEP_COSTS[macro] + (self._test(node.parts[1], scope) if len(node.parts) == 3 else 0)
@@ -234,7 +236,7 @@ class _Checker:
             case _:
                 result = list_of(body.type, size)
         cost += BASE_COSTS.get(result.name, int(macro == "exists_one")) + 1
-        return Checked(result, cost + size * (step + body.cost))
+        return CheckResult(result, cost + size * (step + body.cost))
 
     def _loop_variables(self, node: Node, container: Type, count: int) -> tuple[Type, ...]:
         if container.name == "list":

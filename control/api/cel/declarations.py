@@ -6,11 +6,11 @@ Source: the API references of ValidatingAdmissionPolicy, MutatingAdmissionPolicy
 from collections.abc import Iterable
 from typing import Any
 
-from control.api.cel.budget import EXPRESSION_COST_MAX, Failed
-from control.api.cel.checker import Checked, Scope, check
+from control.api.cel.budget import EXPRESSION_COST_MAX, ExpressionError
+from control.api.cel.checker import CheckResult, Scope, check
 from control.api.cel.library.authorizer import PREFIX
 from control.api.cel.types import BOOL, DYN, INT, NULL, STRING, TIMESTAMP, Type, is_dynamic, list_of, map_of, object_of
-from control.api.validation.faults import Faults
+from control.api.validation.faults import FieldErrors
 
 SELECTOR_BYTES_MAX = 10 * 1024
 
@@ -89,7 +89,7 @@ def policy_scope(spec: Any, object_: Type = DYN, params: Type = DYN) -> dict[str
     return ADMISSION | {"object": object_, "oldObject": object_} | ({"params": params} if spec.paramKind.kind else {})
 
 
-def with_variables(scope: Scope, variables: Iterable[Any], errors: Faults) -> dict[str, Type]:
+def with_variables(scope: Scope, variables: Iterable[Any], errors: FieldErrors) -> dict[str, Type]:
     """Check the ``variables`` of a policy, and add them to a scope. A variable can refer to earlier ones."""
     types: dict[str, Type] = {}
     scope = {**scope, "variables": Type("kubernetes.variables", fields=types.get)}
@@ -99,7 +99,7 @@ def with_variables(scope: Scope, variables: Iterable[Any], errors: Faults) -> di
     return scope
 
 
-def validate_expression(text: str, purpose: str, scope: Scope, path: str, errors: Faults) -> Type:
+def validate_expression(text: str, purpose: str, scope: Scope, path: str, errors: FieldErrors) -> Type:
     """Check an expression that has one of the purposes of ``RESULTS``. Returns its type."""
     if purpose == "message":
         scope = {name: type_ for name, type_ in scope.items() if not name.startswith("authorizer")}
@@ -110,7 +110,7 @@ def validate_expression(text: str, purpose: str, scope: Scope, path: str, errors
     return DYN if checked is None else checked.type
 
 
-def validate_selector(text: str, path: str, errors: Faults) -> None:
+def validate_selector(text: str, path: str, errors: FieldErrors) -> None:
     """Check the expression of a device selector."""
     if len(text.encode()) > SELECTOR_BYTES_MAX:
         errors.too_long(path, SELECTOR_BYTES_MAX)
@@ -121,12 +121,12 @@ def validate_selector(text: str, path: str, errors: Faults) -> None:
             errors.forbidden(path, "too complex, exceeds cost limit")
 
 
-def _try_check(text: str, scope: Scope, path: str, errors: Faults) -> Checked | None:
+def _try_check(text: str, scope: Scope, path: str, errors: FieldErrors) -> CheckResult | None:
     if not text.strip():
         errors.required(path, "expression is not specified")
         return None
     try:
         return check(text, scope)
-    except Failed as err:
+    except ExpressionError as err:
         errors.invalid(path, text, f"compilation failed: {err}")
         return None

@@ -8,14 +8,14 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import lru_cache
 from typing import Any, NamedTuple
 
-from control.api.cel.budget import BASE_COSTS, STEP_COSTS, Budget, Failed, spend
+from control.api.cel.budget import BASE_COSTS, STEP_COSTS, Budget, ExpressionError, spend
 from control.api.cel.library import OVERLOADS
 from control.api.cel.library.lists import sorted_by
 from control.api.cel.library.standard import lookup
 from control.api.cel.overloads import Overload
-from control.api.cel.syntax import Node, dotted, parse
+from control.api.cel.syntax import Node, dotted_name, parse
 from control.api.cel.types import VARIABLES
-from control.api.cel.values import NONE, TYPE_NAMES, TYPE_VALUES, Optional, equal, unescaped
+from control.api.cel.values import NONE, TYPE_NAMES, TYPE_VALUES, Optional, equal, unescape
 
 Scope = dict[str, Any]
 Function = Callable[[Scope], Any]
@@ -37,14 +37,14 @@ def evaluate(text: str, variables: Mapping[str, Any], budget: Budget | None = No
     try:
         return (budget or Budget()).run(_program(text), {**variables})
     except ValueError as err:
-        raise Failed(str(err)[:MESSAGE_MAX]) from err
+        raise ExpressionError(str(err)[:MESSAGE_MAX]) from err
 
 
 def message_of(text: str, variables: Mapping[str, Any], budget: Budget) -> str:
     """The value of a ``messageExpression``. Empty if there is none, or if its value is not one short line."""
     try:
         message = evaluate(text, variables, budget) if text else None
-    except Failed:
+    except ExpressionError:
         return ""
     message = message.strip() if isinstance(message, str) else ""
     return message if len(message) <= MESSAGE_MAX and "\n" not in message else ""
@@ -55,11 +55,11 @@ def _program(text: str) -> Function:
     try:
         return _compile_metered(parse(text), 1)
     except RecursionError:
-        raise Failed("expression recursion limit exceeded: reduce the nesting") from None
+        raise ExpressionError("expression recursion limit exceeded: reduce the nesting") from None
 
 
 def _compile(node: Node) -> Code:
-    if (name := dotted(node)) in TYPE_VALUES or name == "authorizer.requestResource":
+    if (name := dotted_name(node)) in TYPE_VALUES or name == "authorizer.requestResource":
         return Code(lambda scope: scope.get(name, TYPE_VALUES.get(name)), 1)
     return COMPILERS[node.kind](node)
 
@@ -95,7 +95,7 @@ def _name(node: Node) -> Code:
 
 def _select(node: Node) -> Code:
     """``a.b``, ``a.?b`` and ``has(a.b)``. A field of an optional value is optional."""
-    (operand, cost), field, plain = _compile(node.parts[0]), node.value, unescaped(node.value)
+    (operand, cost), field, plain = _compile(node.parts[0]), node.value, unescape(node.value)
 
     def member(value: Any) -> Optional:
         if type(value) is Optional:

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from functools import lru_cache
 from typing import Any, NamedTuple
 
-from control.api.cel.budget import REQUEST_COST_MAX, Budget, Failed, TooCostly
+from control.api.cel.budget import REQUEST_COST_MAX, Budget, CostLimitExceeded, ExpressionError
 from control.api.cel.checker import check
 from control.api.cel.library import OVERLOADS
 from control.api.cel.program import NO_OVERLOAD, evaluate, message_of
@@ -17,9 +17,9 @@ from control.api.cel.syntax import parse
 from control.api.cel.types import BOOL, STRING, Type, optional_of
 from control.api.cel.values import NONE, Optional
 from control.api.custom.correlation import ABSENT, LIST_TYPE, is_unchanged, old_items
-from control.api.custom.definitions import RULES, schemas_below
+from control.api.custom.definitions import RULES, child_schemas
 from control.api.scalars import JSON
-from control.api.validation.faults import Faults
+from control.api.validation.faults import FieldErrors
 
 SCHEMA_COST_MAX = 10 * REQUEST_COST_MAX
 """The limit for the estimated cost of all rules of a schema. A single rule may use a tenth of it."""
@@ -32,18 +32,18 @@ def _names_in(rule: str) -> frozenset[str] | None:
     """The variables that a rule uses. None if it cannot run, which happens only in a CRD that was never validated."""
     try:
         nodes = [*parse(rule).walk()]
-    except Failed:
+    except ExpressionError:
         return None
     if any(node.kind in ("call", "method") and node.value not in OVERLOADS for node in nodes):
         return None
     return frozenset(node.value for node in nodes if node.kind == "name")
 
 
-def unread(schema: Schema, path: str = "") -> Iterator[str]:
+def unevaluated_rules(schema: Schema, path: str = "") -> Iterator[str]:
     """Yield ``path: rule`` for each rule that cannot run."""
     yield from (f"{path or '.'}: {rule['rule']}" for rule in schema.get(RULES, ()) if _names_in(rule["rule"]) is None)
-    for step, child in schemas_below(schema):
-        yield from unread(child, f"{path}.{step}")
+    for step, child in child_schemas(schema):
+        yield from unevaluated_rules(child, f"{path}.{step}")
 
 
 def _field_path(schema: Schema, text: str) -> str | None:
@@ -76,7 +76,7 @@ class _SchemaNode(NamedTuple):
     unordered: str = ""
 
 
-def validate_rules(schema: Schema, path: str, errors: Faults) -> None:
+def validate_rules(schema: Schema, path: str, errors: FieldErrors) -> None:
     """Report the rules of a structural schema that do not compile, or that could cost too much."""
     costs: dict[str, int] = {}
     stack = [_SchemaNode(as_resource(schema), path)]
@@ -103,14 +103,14 @@ def validate_rules(schema: Schema, path: str, errors: Faults) -> None:
 
 def _child_nodes(node: _SchemaNode) -> Iterator[_SchemaNode]:
     schema = node.schema
-    for step, child in schemas_below(schema):
+    for step, child in child_schemas(schema):
         max_count = {"items": schema.get("maxItems"), "additionalProperties": schema.get("maxProperties")}.get(step, 1)
         count = None if node.copies is None or max_count is None else node.copies * max_count
         is_unordered = step == "items" and schema.get(LIST_TYPE) != "map"
         yield _SchemaNode(child, f"{node.path}.{step}", count, node.unordered or (node.path if is_unordered else ""))
 
 
-def _validate_rule(rule: Schema, path: str, node: _SchemaNode, errors: Faults) -> dict[str, int]:
+def _validate_rule(rule: Schema, path: str, node: _SchemaNode, errors: FieldErrors) -> dict[str, int]:
     """Returns the estimated costs of the rule's expressions, by their paths."""
     self = type_of(node.schema, "selfType")
     if self is None:
@@ -137,12 +137,12 @@ def _validate_rule(rule: Schema, path: str, node: _SchemaNode, errors: Faults) -
     return costs
 
 
-def _estimate(text: str, variables: dict[str, Type], expected: Type, path: str, errors: Faults) -> int | None:
+def _estimate(text: str, variables: dict[str, Type], expected: Type, path: str, errors: FieldErrors) -> int | None:
     """The cost of an expression, or None if it is invalid."""
     field = "" if expected == BOOL else "messageExpression "
     try:
         type_, cost = check(text, variables)
-    except Failed as err:
+    except ExpressionError as err:
         errors.invalid(path, text, f"{field}compilation failed: {err}")
         return None
     if type_ != expected:
@@ -176,7 +176,9 @@ class _Value(NamedTuple):
         return is_unchanged(self.new, self.old, self.schema)
 
 
-def check_rules(new: JSON, old: JSON, schema: Schema, errors: Faults, path: str = "", ratchets: bool = True) -> None:
+def check_rules(
+    new: JSON, old: JSON, schema: Schema, errors: FieldErrors, path: str = "", ratchets: bool = True
+) -> None:
     """Report the rules that an object violates. ``old`` is its previous version, or None.
 
     If ``ratchets``, an unchanged value that violates a rule without ``oldSelf`` causes only a warning.
@@ -187,7 +189,7 @@ def check_rules(new: JSON, old: JSON, schema: Schema, errors: Faults, path: str 
         for rule in value.schema.get(RULES, ()) if value.new is not None else ():
             try:
                 _check_rule(rule, value, budget, errors, ratchets)
-            except TooCostly as err:
+            except CostLimitExceeded as err:
                 detail = f"'{err}': {NO_FURTHER} due to call cost exceeds limit for rule: {_title(rule)}"
                 errors.invalid(value.path, value.schema.get("type", ""), detail)
                 return
@@ -211,7 +213,7 @@ def _title(rule: Schema) -> str:
     return str(rule.get("message") or rule["rule"]).strip()
 
 
-def _check_rule(rule: Schema, value: _Value, budget: Budget, errors: Faults, ratchets: bool) -> None:
+def _check_rule(rule: Schema, value: _Value, budget: Budget, errors: FieldErrors, ratchets: bool) -> None:
     """Raises CostLimitExceeded."""
     names, old = _names_in(rule["rule"]), value.old
     if rule.get("optionalOldSelf"):
@@ -222,9 +224,9 @@ def _check_rule(rule: Schema, value: _Value, budget: Budget, errors: Faults, rat
     try:
         if evaluate(rule["rule"], variables, budget) is True:
             return
-    except TooCostly:
+    except CostLimitExceeded:
         raise
-    except Failed as err:
+    except ExpressionError as err:
         mismatch = f"'{err}': call arguments did not match a supported operator, function or macro signature for"
         detail = mismatch if str(err) == NO_OVERLOAD else f"{err} evaluating"
         errors.invalid(value.path, value.schema.get("type", ""), f"{detail} rule: {_title(rule)}")

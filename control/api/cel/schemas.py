@@ -10,7 +10,7 @@ from typing import Any
 
 from control.api.cel.library.instants import duration, timestamp
 from control.api.cel.types import BOOL, BYTES, DOUBLE, DURATION, DYN, INT, STRING, TIMESTAMP, Type, list_of, map_of
-from control.api.cel.values import KeyedList, unescaped
+from control.api.cel.values import KeyedList, unescape
 from control.api.custom.correlation import LIST_KEYS, LIST_TYPE
 from control.api.custom.pruning import EMBEDDED, INT_OR_STRING
 from control.api.scalars import JSON
@@ -62,7 +62,7 @@ def type_of(schema: Schema, name: str, named: Mapping[str, Schema] | None = None
 
     @cache
     def field(escaped: str) -> Type | None:
-        return type_of(properties.get(unescaped(escaped), {}), f"{name}.{escaped}", named)
+        return type_of(properties.get(unescape(escaped), {}), f"{name}.{escaped}", named)
 
     return Type(name, size=0, fields=field)
 

@@ -5,14 +5,14 @@ from collections.abc import Callable, Iterator
 from functools import lru_cache
 from typing import Any, NamedTuple, TypeVar
 
-from control.api.cel.budget import Failed
+from control.api.cel.budget import ExpressionError
 from control.api.cel.library import OVERLOADS
 from control.api.cel.values import INT_MAX, INT_MIN, RESERVED, UINT_MAX, Uint
 
 T = TypeVar("T")
 
 LENGTH_MAX, DEPTH_MAX = 100_000, 250
-WORDS = {"true": True, "false": False, "null": None}
+KEYWORD_LITERALS = {"true": True, "false": False, "null": None}
 TOKEN = re.compile(
     r"""(?P<space>[ \t\r\n\f]+|//[^\n]*)
       | (?P<raw>[bB]?[rR](?:'''.*?'''|\"\"\".*?\"\"\"|'[^'\r\n]*'|"[^"\r\n]*"))
@@ -73,23 +73,23 @@ class Node(NamedTuple):
 def parse(text: str) -> Node:
     """Parse an expression. Raises ExpressionError."""
     if len(text) > LENGTH_MAX:
-        raise Failed(f"expression code point size exceeds limit: size: {len(text)}, limit {LENGTH_MAX}")
+        raise ExpressionError(f"expression code point size exceeds limit: size: {len(text)}, limit {LENGTH_MAX}")
     try:
         return _Parser(text).whole()
     except RecursionError:
-        raise Failed("expression recursion limit exceeded: reduce the nesting of brackets") from None
+        raise ExpressionError("expression recursion limit exceeded: reduce the nesting of brackets") from None
 
 
-def located(text: str, at: int, message: str) -> str:
+def format_error(text: str, at: int, message: str) -> str:
     """Format an error with its source line, and a caret below the offset ``at``."""
     start = text.rfind("\n", 0, at) + 1
     line, number = text[start:].partition("\n")[0], text.count("\n", 0, at) + 1
     return f"ERROR: <input>:{number}:{at - start + 1}: {message}\n | {line}\n | {'.' * (at - start)}^"
 
 
-def dotted(node: Node) -> str:
+def dotted_name(node: Node) -> str:
     """``a.b.c`` if the node is such a chain of names, else empty."""
-    if node.kind == "select" and (head := dotted(node.parts[0])):
+    if node.kind == "select" and (head := dotted_name(node.parts[0])):
         return f"{head}.{node.value}"
     return str(node.value) if node.kind == "name" else ""
 
@@ -123,11 +123,11 @@ class _Parser:
         if not self._accept(symbol):
             raise self._unexpected(f"'{symbol}'")
 
-    def _unexpected(self, expected: str) -> Failed:
+    def _unexpected(self, expected: str) -> ExpressionError:
         return self._error(self._at, f"Syntax error: mismatched input '{self._word}' expecting {expected}")
 
-    def _error(self, at: int, message: str) -> Failed:
-        return Failed(located(self._text, at, message))
+    def _error(self, at: int, message: str) -> ExpressionError:
+        return ExpressionError(format_error(self._text, at, message))
 
     def _node(self, kind: str, at: int, value: Any, *parts: Node) -> Node:
         depth = 1 + max((part.depth for part in parts), default=0)
@@ -175,13 +175,15 @@ class _Parser:
             elif self._accept("["):
                 node = self._node("call", at, "_[?_]" if self._accept("?") else "_[_]", node, self._expression())
                 self._expect("]")
-            elif dotted(node) and self._accept("{"):
-                node = self._node("struct", at, dotted(node), *self._parse_items("}", lambda: self._entry(self._label)))
+            elif dotted_name(node) and self._accept("{"):
+                node = self._node(
+                    "struct", at, dotted_name(node), *self._parse_items("}", lambda: self._entry(self._label))
+                )
             else:
                 return node
 
     def _field(self) -> str:
-        if self._kind != "name" or self._word in (*WORDS, "in"):
+        if self._kind != "name" or self._word in (*KEYWORD_LITERALS, "in"):
             raise self._unexpected("the name of a field")
         return self._next()
 
@@ -190,7 +192,7 @@ class _Parser:
 
     def _method(self, receiver: Node, name: str) -> Node:
         at, _ = self._at, self._next()
-        args, prefix = self._parse_items(")", self._expression), dotted(receiver)
+        args, prefix = self._parse_items(")", self._expression), dotted_name(receiver)
         count = 1 if (prefix, name, len(args)) == ("cel", "bind", 3) else MACROS.get((name, len(args)), 0)
         if not count:
             if f"{prefix}.{name}" in OVERLOADS:
@@ -211,8 +213,8 @@ class _Parser:
             return self._number(at, 1)
         if self._kind in ("raw", "text"):
             return Node("literal", at, self._string())
-        if self._word in WORDS:
-            return Node("literal", at, WORDS[self._next()])
+        if self._word in KEYWORD_LITERALS:
+            return Node("literal", at, KEYWORD_LITERALS[self._next()])
         if self._accept("("):
             node = self._expression()
             self._expect(")")

@@ -66,7 +66,7 @@ def is_dynamic(type_: Type) -> bool:
     return type_.name in ("dyn", "")
 
 
-def common(one: Type, other: Type) -> Type | None:
+def common_type(one: Type, other: Type) -> Type | None:
     """The type that covers the values of both types. None if they are incompatible."""
     spend(1)
     if OPEN in (one, other):
@@ -79,14 +79,14 @@ def common(one: Type, other: Type) -> Type | None:
         return None if rest.name in NEVER_NULL else rest
     if one.name != other.name:
         return None
-    params = [common(*pair) for pair in zip(one.params, other.params, strict=True)]
+    params = [common_type(*pair) for pair in zip(one.params, other.params, strict=True)]
     return None if None in params else Type(one.name, tuple(filter(None, params)), size, one.fields)
 
 
 def binds(expected: Type, actual: Type, bound: dict[str, Type]) -> bool:
     """Whether ``actual`` is assignable to ``expected``. Records the bindings of ``A`` and ``B`` in ``bound``."""
     if expected.name in VARIABLES:
-        merged = common(bound.get(expected.name, OPEN), actual)
+        merged = common_type(bound.get(expected.name, OPEN), actual)
         bound[expected.name] = merged or actual
         return merged is not None
     if is_dynamic(actual):
@@ -96,11 +96,11 @@ def binds(expected: Type, actual: Type, bound: dict[str, Type]) -> bool:
     return all(binds(*pair, bound) for pair in zip(expected.params, actual.params, strict=True))
 
 
-def substituted(type_: Type, bound: dict[str, Type], size: int) -> Type:
+def substitute(type_: Type, bound: dict[str, Type], size: int) -> Type:
     """Replace ``A`` and ``B`` in a type with their bindings. Its other parts get the maximum length ``size``."""
     if type_.name in VARIABLES:
         return bound.get(type_.name, OPEN)
-    params = tuple(substituted(param, bound, size) for param in type_.params)
+    params = tuple(substitute(param, bound, size) for param in type_.params)
     if type_.name == "optional_type":
         return optional_of(params[0])
     return Type(type_.name, params, size if type_.name in ("string", "bytes", "list", "map", "dyn") else 1)

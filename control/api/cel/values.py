@@ -11,13 +11,13 @@ from collections.abc import Callable, Hashable
 from dataclasses import dataclass
 from typing import Any, TypeVar
 
-from control.api.cel.budget import Failed, spend
+from control.api.cel.budget import ExpressionError, spend
 
 C = TypeVar("C", bound=type)
 
 INT_MIN, INT_MAX, UINT_MAX = -(2**63), 2**63 - 1, 2**64 - 1
 SECOND = 10**9
-SIGNS = {"underscores": "__", "dot": ".", "dash": "-", "slash": "/"}
+ESCAPES = {"underscores": "__", "dot": ".", "dash": "-", "slash": "/"}
 _KEYWORDS = """
 true false null in as break const continue else for function if import let loop package namespace return var void while
 """
@@ -63,7 +63,7 @@ class Duration:
     nanos: int
 
     def __post_init__(self) -> None:
-        checked(self.nanos)
+        check_int64(self.nanos)
 
 
 @value_class("optional_type")
@@ -111,7 +111,7 @@ class KeyedList(list[Any]):
 
 
 @value_class("map")
-class Computed(dict[str, Any]):
+class LazyMap(dict[str, Any]):
     """A map that calls ``compute`` for each missing key. ``compute`` raises KeyError if there is no such key."""
 
     def __init__(self, compute: Callable[[str], Any]) -> None:
@@ -121,14 +121,14 @@ class Computed(dict[str, Any]):
         return self._compute(key)
 
 
-def checked(number: int) -> int:
+def check_int64(number: int) -> int:
     """Return the number. Raises ValueError unless it fits in an int64."""
     if not INT_MIN <= number <= INT_MAX:
         raise ValueError("integer overflow")
     return number
 
 
-def unsigned(number: int) -> Uint:
+def to_uint64(number: int) -> Uint:
     """Return the number as a Uint. Raises ValueError unless it fits in a uint64."""
     if not 0 <= number <= UINT_MAX:
         raise ValueError("unsigned integer overflow")
@@ -179,9 +179,9 @@ def as_json(value: Any) -> Any:
         return base64.b64encode(value).decode()
     if value is None or isinstance(value, str | int) or (isinstance(value, float) and math.isfinite(value)):
         return int(value) if type(value) is Uint else value
-    raise Failed(f"a value of the type {TYPE_NAMES[type(value)]} is not valid JSON: convert it with string()")
+    raise ExpressionError(f"a value of the type {TYPE_NAMES[type(value)]} is not valid JSON: convert it with string()")
 
 
-def unescaped(field: str) -> str:
+def unescape(field: str) -> str:
     """Convert a field name to its property name: ``max__dash__age`` is ``max-age``, ``__if__`` is ``if``."""
-    return ESCAPED.sub(lambda match: match[2] or SIGNS[match[1]], field)
+    return ESCAPED.sub(lambda match: match[2] or ESCAPES[match[1]], field)

@@ -10,9 +10,9 @@ from control.api.encode import encode
 from control.api.kind import Kind
 
 GROUP = "apiextensions.k8s.io"
-REVIEWS = ("v1", "v1beta1")
+REVIEW_VERSIONS = ("v1", "v1beta1")
 """Versions of ConversionReview that the server can send. They have the same fields."""
-CHANGEABLE = ("labels", "annotations")
+MUTABLE_METADATA = ("labels", "annotations")
 """The only metadata that a conversion may change."""
 
 
@@ -27,17 +27,17 @@ def document(kind: Kind, obj: Any) -> dict[str, Any]:
     return {"apiVersion": version_of(kind, obj), "kind": kind.kind, **encode(obj)}
 
 
-def question(versions: Sequence[str], desired: str, uid: str, objects: Sequence[Any]) -> dict[str, Any]:
+def build_review(versions: Sequence[str], desired: str, uid: str, objects: Sequence[Any]) -> dict[str, Any]:
     """Build the ConversionReview that requests ``objects`` in the apiVersion ``desired``.
 
     ``versions`` are those that the webhook understands.
     """
-    version = next((candidate for candidate in versions if candidate in REVIEWS), REVIEWS[0])
+    version = next((candidate for candidate in versions if candidate in REVIEW_VERSIONS), REVIEW_VERSIONS[0])
     request = {"uid": uid, "desiredAPIVersion": desired, "objects": list(objects)}
     return {"apiVersion": f"{GROUP}/{version}", "kind": "ConversionReview", "request": request}
 
 
-def converted(review: Mapping[str, Any], body: Mapping[str, Any]) -> list[dict[str, Any]]:
+def parse_response(review: Mapping[str, Any], body: Mapping[str, Any]) -> list[dict[str, Any]]:
     """Return the objects in the response to ``review``, in request order. Raises ValueError."""
     request, response = review["request"], body.get("response")
     for name in ("apiVersion", "kind"):
@@ -72,4 +72,4 @@ def _validate_object(index: int, original: dict[str, Any], returned: Any, desire
     for name in ("name", "namespace", "uid"):
         if (metadata.get(name) or "") != (before.get(name) or ""):
             raise ValueError(f"{prefix}: metadata.{name} must not change, got {metadata.get(name)!r}")
-    return {**returned, "metadata": {**before, **{name: metadata.get(name) for name in CHANGEABLE}}}
+    return {**returned, "metadata": {**before, **{name: metadata.get(name) for name in MUTABLE_METADATA}}}

@@ -68,7 +68,7 @@ def _invalid_patterns(schema: Mapping[str, Any], path: str) -> Iterator[tuple[st
             regex(schema["pattern"])
     except PatternError as err:
         yield path.removeprefix("."), schema["pattern"], err
-    for step, child in schemas_below(schema):
+    for step, child in child_schemas(schema):
         name = f".{step[len('properties[') : -1]}" if step.startswith("properties[") else "[*]"
         yield from _invalid_patterns(child, path + name)
     branches = [branch for word in ("allOf", "anyOf", "oneOf") for branch in schema.get(word, ())]
@@ -80,11 +80,11 @@ def has_rules(schema: Mapping[str, Any]) -> bool:
     """Whether a schema has validation rules at any depth."""
     stack = [schema]
     while stack and RULES not in stack[-1]:
-        stack += [child for _, child in schemas_below(stack.pop())]
+        stack += [child for _, child in child_schemas(stack.pop())]
     return bool(stack)
 
 
-def schemas_below(schema: Mapping[str, Any]) -> Iterator[tuple[str, Mapping[str, Any]]]:
+def child_schemas(schema: Mapping[str, Any]) -> Iterator[tuple[str, Mapping[str, Any]]]:
     """The schemas of the fields, items or values, each with its step in a path."""
     yield from ((f"properties[{name}]", child) for name, child in schema.get("properties", {}).items())
     for name in ("items", "additionalProperties"):

@@ -8,7 +8,7 @@ from control.api.custom.pruning import prune
 from control.api.kind import Kind
 
 
-def settle(kind: Kind, obj: Any) -> list[str]:
+def normalize(kind: Kind, obj: Any) -> list[str]:
     """Drop fields that the schema does not define and fill in its defaults, in place. Returns the dropped paths."""
     if kind.custom is None:
         return []

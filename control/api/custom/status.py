@@ -13,32 +13,34 @@ from protos.k8s.apiextensions_v1_pb2 import CustomResourceDefinition
 RESOURCES, KINDS = ("plural", "singular", "shortNames"), ("kind", "listKind")
 """Two separate sets of names. Within a group, no two definitions share a name in either."""
 
-UNREAD = "ValidationRulesRead"
+RULES_CONDITION = "ValidationRulesRead"
 """Only definitions that were stored without a check of their rules have this condition. Kubernetes lacks it."""
-SHOWN = 3
+RULES_SHOWN_MAX = 3
 
 
-def tell_unread_rules(definition: CustomResourceDefinition) -> None:
+def report_unevaluated_rules(definition: CustomResourceDefinition) -> None:
     """List the rules that this server does not evaluate in the definition's status."""
     conditions = definition.status.conditions
-    if find_condition(conditions, UNREAD) is None:
+    if find_condition(conditions, RULES_CONDITION) is None:
         return
-    from control.api.cel.rules import unread
+    from control.api.cel.rules import unevaluated_rules
 
     rules: list[str] = []
     for version in definition.spec.versions:
-        rules += (f"{version.name}{rule}" for rule in unread(encode(version.schema.openAPIV3Schema)))
+        rules += (f"{version.name}{rule}" for rule in unevaluated_rules(encode(version.schema.openAPIV3Schema)))
     if rules:
-        more = f", and {len(rules) - SHOWN} more" if len(rules) > SHOWN else ""
-        message = f"x-kubernetes-validations that this server does not evaluate: {', '.join(rules[:SHOWN])}{more}"
-        set_condition(conditions, UNREAD, "False", "NotEvaluated", message)
+        more = f", and {len(rules) - RULES_SHOWN_MAX} more" if len(rules) > RULES_SHOWN_MAX else ""
+        message = (
+            f"x-kubernetes-validations that this server does not evaluate: {', '.join(rules[:RULES_SHOWN_MAX])}{more}"
+        )
+        set_condition(conditions, RULES_CONDITION, "False", "NotEvaluated", message)
     else:
-        set_condition(conditions, UNREAD, "True", "Evaluated", "")
+        set_condition(conditions, RULES_CONDITION, "True", "Evaluated", "")
 
 
 def warnings_of(definition: CustomResourceDefinition) -> list[str]:
     """The warnings for the client that writes the definition."""
-    condition = find_condition(definition.status.conditions, UNREAD)
+    condition = find_condition(definition.status.conditions, RULES_CONDITION)
     return [condition.message] if condition is not None and condition.status == "False" else []
 
 

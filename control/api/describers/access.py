@@ -3,7 +3,7 @@
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any
 
-from control.api.describers.parts import Lines, events, mapping, shown_annotations, table
+from control.api.describers.parts import Lines, events, mapping, table, visible_annotations
 from control.api.printers.parts import NONE
 
 COLUMNS = ("Resources", "Non-Resource URLs", "Resource Names", "Verbs")
@@ -32,7 +32,7 @@ def describe_service_account(account: Any, recent_events: Sequence[Any] | None, 
 def _head(obj: Any) -> Lines:
     """Name, labels and annotations. kubectl omits the namespace of these kinds."""
     meta = obj.metadata
-    labels = mapping("Labels", meta.labels), mapping("Annotations", shown_annotations(meta))
+    labels = mapping("Labels", meta.labels), mapping("Annotations", visible_annotations(meta))
     return [f"Name:\t{meta.name}", *labels[0], *labels[1]]
 
 

@@ -5,18 +5,18 @@ from collections.abc import Sequence
 from typing import Any
 
 from control.api.describers.parts import Lines, events, head, indented
-from control.api.encode import neat
+from control.api.encode import without_managed_fields
 from control.api.jsonpath import show
 
 
 def describe_object(obj: Any, recent_events: Sequence[Any] | None, now_s: float) -> Lines:
     """Describe an object of any kind by its JSON."""
-    data = neat(obj)
-    metadata = {key: value for key, value in data.get("metadata", {}).items() if key not in SAID}
+    data = without_managed_fields(obj)
+    metadata = {key: value for key, value in data.get("metadata", {}).items() if key not in HEADER_FIELDS}
     return [*head(obj), *fields({**data, "metadata": metadata}), *events(recent_events, now_s)]
 
 
-SAID = ("name", "namespace", "labels", "annotations")
+HEADER_FIELDS = ("name", "namespace", "labels", "annotations")
 """Metadata fields that the header already shows."""
 
 

@@ -3,11 +3,11 @@
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
-from control.api.describers.parts import Lines, events, mapping, shown_annotations
+from control.api.describers.parts import Lines, events, mapping, visible_annotations
 from control.api.describers.service import ready_addresses
 from control.api.printers.parts import NONE, first_of
 
-Behind = Mapping[str, tuple[Any, Sequence[Any]] | None]
+BackendServices = Mapping[str, tuple[Any, Sequence[Any]] | None]
 """Services by name, each with its EndpointSlices; None if the service does not exist."""
 
 
@@ -18,7 +18,9 @@ def backends_of(ingress: Any) -> Iterator[Any]:
     yield from (path.backend for rule in ingress.spec.rules for path in rule.ingressRuleValue.http.paths)
 
 
-def describe_ingress(ingress: Any, services: Behind, recent_events: Sequence[Any] | None, now_s: float) -> Lines:
+def describe_ingress(
+    ingress: Any, services: BackendServices, recent_events: Sequence[Any] | None, now_s: float
+) -> Lines:
     """The complete description of an ingress."""
     meta, spec = ingress.metadata, ingress.spec
     default = _backend(spec.defaultBackend, services) if spec.HasField("defaultBackend") else "<default>"
@@ -35,7 +37,7 @@ def describe_ingress(ingress: Any, services: Behind, recent_events: Sequence[Any
         "  Host\tPath\tBackends",
         "  ----\t----\t--------",
         *(rules or [f"  *\t*\t{default}"]),
-        *mapping("Annotations", shown_annotations(meta)),
+        *mapping("Annotations", visible_annotations(meta)),
         *events(recent_events, now_s),
     ]
 
@@ -47,7 +49,7 @@ def _tls(entries: Sequence[Any]) -> Lines:
     return ["TLS:", *(f"  {prefix} {','.join(entry.hosts)}" for prefix, entry in zip(prefixes, entries, strict=True))]
 
 
-def _rule(rule: Any, services: Behind) -> Iterator[str]:
+def _rule(rule: Any, services: BackendServices) -> Iterator[str]:
     paths = rule.ingressRuleValue.http.paths
     if paths:
         yield f"  {rule.host or '*'}\t"
@@ -55,7 +57,7 @@ def _rule(rule: Any, services: Behind) -> Iterator[str]:
         yield f"    \t{path.path} \t{_backend(path.backend, services)}"
 
 
-def _backend(backend: Any, services: Behind) -> str:
+def _backend(backend: Any, services: BackendServices) -> str:
     if backend.HasField("resource"):
         resource = backend.resource
         return f"APIGroup: {resource.apiGroup}, Kind: {resource.kind}, Name: {resource.name}"

@@ -7,7 +7,7 @@ from typing import Any
 from control.api import quantity
 from control.api.describers.parts import Lines, events, head, quantities, table, timestamp
 from control.api.printers.core import node_roles
-from control.api.printers.parts import NONE, UNSET, age, joined
+from control.api.printers.parts import NONE, UNSET, age, join_or_none
 
 SYSTEM_INFO = (
     ("Machine ID", "machineID"),
@@ -44,7 +44,11 @@ def describe_node(
         *quantities("Allocatable", node.status.allocatable),
         "System Info:",
         *(f"  {title}:\t{getattr(node.status.nodeInfo, field)}" for title, field in SYSTEM_INFO),
-        *([f"PodCIDR:\t{node.spec.podCIDR}", f"PodCIDRs:\t{joined(node.spec.podCIDRs)}"] if node.spec.podCIDR else []),
+        *(
+            [f"PodCIDR:\t{node.spec.podCIDR}", f"PodCIDRs:\t{join_or_none(node.spec.podCIDRs)}"]
+            if node.spec.podCIDR
+            else []
+        ),
         *_pods(pods, node.status.allocatable, now_s),
         *_allocated(pods, node.status.allocatable),
         *events(recent_events, now_s),
@@ -92,7 +96,7 @@ def _pods(pods: Sequence[Any], allocatable: Mapping[str, Any], now_s: float) -> 
             pod.metadata.namespace,
             pod.metadata.name,
             "",
-            *(_share(asked(pod, resource, field), resource, allocatable) for resource, field in COLUMNS),
+            *(_share(pod_total(pod, resource, field), resource, allocatable) for resource, field in COLUMNS),
             age(pod.metadata.creationTimestamp, now_s),
         )
         for pod in pods
@@ -100,7 +104,7 @@ def _pods(pods: Sequence[Any], allocatable: Mapping[str, Any], now_s: float) -> 
     return [f"Non-terminated Pods:\t({len(pods)} in total)", *table(rows)]
 
 
-def asked(pod: Any, resource: str, field: str) -> Fraction:
+def pod_total(pod: Any, resource: str, field: str) -> Fraction:
     """The sum of the requests or limits of a pod's containers, or that of an init container if it is larger."""
     amounts = [quantity.resource_value(getattr(c.resources, field), resource) for c in pod.spec.containers]
     init_amounts = [quantity.resource_value(getattr(c.resources, field), resource) for c in pod.spec.initContainers]
@@ -122,7 +126,9 @@ def _allocated(pods: Sequence[Any], allocatable: Mapping[str, Any]) -> Lines:
     rows = [("Resource", "Requests", "Limits")]
     pages = sorted(name for name in allocatable if name.startswith("hugepages-"))
     for resource in ("cpu", "memory", "ephemeral-storage", *pages):
-        totals = [sum((asked(pod, resource, field) for pod in pods), Fraction(0)) for field in ("requests", "limits")]
+        totals = [
+            sum((pod_total(pod, resource, field) for pod in pods), Fraction(0)) for field in ("requests", "limits")
+        ]
         rows.append((resource, *(_share(total, resource, allocatable) for total in totals)))  # type: ignore[arg-type]
     note = "  (Total limits may be over 100 percent, i.e., overcommitted.)"
     return ["Allocated resources:", note, *table(rows)]

@@ -21,7 +21,7 @@ def head(obj: Any, *extra: str) -> Lines:
     lines = [f"Name:\t{meta.name}"]
     if meta.namespace:
         lines.append(f"Namespace:\t{meta.namespace}")
-    return [*lines, *extra, *mapping("Labels", meta.labels), *mapping("Annotations", shown_annotations(meta))]
+    return [*lines, *extra, *mapping("Labels", meta.labels), *mapping("Annotations", visible_annotations(meta))]
 
 
 def controlled_by(obj: Any) -> Lines:
@@ -33,7 +33,7 @@ def controlled_by(obj: Any) -> Lines:
 HIDDEN = {"kubectl.kubernetes.io/last-applied-configuration"}
 
 
-def shown_annotations(meta: Any) -> dict[str, str]:
+def visible_annotations(meta: Any) -> dict[str, str]:
     """The annotations, without those that only repeat the object's content."""
     return {key: value for key, value in meta.annotations.items() if key not in HIDDEN}
 
@@ -70,7 +70,7 @@ def events(items: Sequence[Any] | None, now_s: float) -> Lines:
     if not items:
         return [f"Events:\t{NONE}"]
     rows = [("Type", "Reason", "Age", "From", "Message"), ("----", "------", "----", "----", "-------")]
-    rows += [(e.type, e.reason, _age_cell(e, now_s), _from(e), _message(e)) for e in items]
+    rows += [(e.type, e.reason, _age_cell(e, now_s), _source(e), _message(e)) for e in items]
     return ["Events:", *("  " + "\t".join(row) for row in rows)]
 
 
@@ -88,7 +88,7 @@ def _message(event: Any) -> str:
     return f"{field_path}: {event.message.strip()}" if field_path else str(event.message.strip())
 
 
-def _from(event: Any) -> str:
+def _source(event: Any) -> str:
     return str(event.source.component or event.reportingComponent)
 
 

@@ -4,7 +4,7 @@ from collections.abc import Iterator, Sequence
 from typing import Any
 
 from control.api.describers.parts import Lines, events, head, indented, table
-from control.api.printers.parts import NONE, UNSET, address, first_of, int_or_string, joined, labels
+from control.api.printers.parts import NONE, UNSET, address, first_of, int_or_string, join_or_none, labels
 
 
 def describe_service(service: Any, slices: Sequence[Any], recent_events: Sequence[Any] | None, now_s: float) -> Lines:
@@ -15,12 +15,12 @@ def describe_service(service: Any, slices: Sequence[Any], recent_events: Sequenc
         f"Selector:\t{labels(spec.selector)}",
         f"Type:\t{spec.type}",
         f"IP Family Policy:\t{spec.ipFamilyPolicy or UNSET}",
-        f"IP Families:\t{joined(spec.ipFamilies)}",
+        f"IP Families:\t{join_or_none(spec.ipFamilies)}",
         f"IP:\t{spec.clusterIP}",
-        f"IPs:\t{joined(spec.clusterIPs)}",
+        f"IPs:\t{join_or_none(spec.clusterIPs)}",
     ]
     if spec.externalIPs:
-        lines.append(f"External IPs:\t{joined(spec.externalIPs)}")
+        lines.append(f"External IPs:\t{join_or_none(spec.externalIPs)}")
     if spec.externalName:
         lines.append(f"External Name:\t{spec.externalName}")
     ingress = [_ingress(entry) for entry in service.status.loadBalancer.ingress]
@@ -70,7 +70,7 @@ def describe_endpoints(endpoints: Any, recent_events: Sequence[Any] | None, now_
         ready, not_ready = (
             [entry.ip for entry in addresses] for addresses in (subset.addresses, subset.notReadyAddresses)
         )
-        lines += [f"  Addresses:\t{joined(ready)}", f"  NotReadyAddresses:\t{joined(not_ready)}"]
+        lines += [f"  Addresses:\t{join_or_none(ready)}", f"  NotReadyAddresses:\t{join_or_none(not_ready)}"]
         if subset.ports:
             ports = [(port.name or UNSET, str(port.port), port.protocol) for port in subset.ports]
             lines += ["  Ports:", *indented(1, table([("Name", "Port", "Protocol"), *ports]))]

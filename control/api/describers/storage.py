@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from control.api.claims import DEFAULT_CLASS
-from control.api.describers.parts import Lines, events, head, indented, shown_annotations
+from control.api.describers.parts import Lines, events, head, indented, visible_annotations
 from control.api.describers.volumes import volume_source
 from control.api.printers.parts import NONE, UNSET, access_modes
 
@@ -40,7 +40,7 @@ def describe_volume(volume: Any, recent_events: Sequence[Any] | None, now_s: flo
         f"Access Modes:\t{access_modes(spec.accessModes)}",
         f"VolumeMode:\t{spec.volumeMode}",
         f"Capacity:\t{spec.capacity['storage'].string}",
-        *_reach(spec.nodeAffinity),
+        *_node_affinity(spec.nodeAffinity),
         f"Message:\t{volume.status.message}",
         "Source:",
         *indented(2, volume_source(spec.persistentVolumeSource)),
@@ -56,7 +56,7 @@ def _finalizers(obj: Any) -> str:
     return f"Finalizers:\t[{' '.join(obj.metadata.finalizers)}]"
 
 
-def _reach(affinity: Any) -> Lines:
+def _node_affinity(affinity: Any) -> Lines:
     """The nodes that can mount the volume."""
     if not affinity.HasField("required"):
         return [f"Node Affinity:\t{NONE}"]
@@ -74,7 +74,7 @@ def _condition(term: Any) -> str:
 
 def describe_storage_class(class_: Any, recent_events: Sequence[Any] | None, now_s: float) -> Lines:
     """A StorageClass: its provisioner and its settings."""
-    annotations, options = shown_annotations(class_.metadata), class_.mountOptions
+    annotations, options = visible_annotations(class_.metadata), class_.mountOptions
     expansion = str(class_.allowVolumeExpansion) if class_.HasField("allowVolumeExpansion") else UNSET
     return [
         f"Name:\t{class_.metadata.name}",

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from typing import Any
 
 from control.api import quantity
-from control.api.printers.parts import NONE, UNKNOWN, access_modes, address, age, first_of, joined
+from control.api.printers.parts import NONE, UNKNOWN, access_modes, address, age, first_of, join_or_none
 from control.api.times import format_seconds
 
 ROLE_LABEL = "node-role.kubernetes.io/"
@@ -12,7 +12,7 @@ ROLE_LABEL = "node-role.kubernetes.io/"
 
 def service_cells(service: Any, now_s: float) -> dict[str, str]:
     """The cells of a service."""
-    return {"EXTERNAL-IP": external_ip(service), "PORT(S)": joined(map(_service_port, service.spec.ports))}
+    return {"EXTERNAL-IP": external_ip(service), "PORT(S)": join_or_none(map(_service_port, service.spec.ports))}
 
 
 def external_ip(service: Any) -> str:
@@ -21,7 +21,7 @@ def external_ip(service: Any) -> str:
     if spec.type == "ExternalName":
         return str(spec.externalName)
     if spec.type != "LoadBalancer":
-        return joined(spec.externalIPs)
+        return join_or_none(spec.externalIPs)
     ingress = [entry.ip or entry.hostname for entry in service.status.loadBalancer.ingress]
     return ",".join([*ingress, *spec.externalIPs]) or "<pending>"
 
@@ -78,7 +78,7 @@ def node_roles(node: Any) -> str:
     labels = node.metadata.labels
     roles = {key.removeprefix(ROLE_LABEL) for key in labels if key.startswith(ROLE_LABEL)}
     roles |= {value for key, value in labels.items() if key == "kubernetes.io/role" and value}
-    return joined(sorted(roles - {""}))
+    return join_or_none(sorted(roles - {""}))
 
 
 def config_map_cells(config: Any, now_s: float) -> dict[str, str]:
@@ -112,7 +112,7 @@ def last_seen(event: Any, now_s: float) -> str:
     return _first_seen(event, now_s)
 
 
-def seen(event: Any, now_s: float) -> str:
+def seen_summary(event: Any, now_s: float) -> str:
     """Age of an event's latest occurrence; if there were several, also their number, and since when."""
     count = _event_count(event)
     more = f" (x{count} over {_first_seen(event, now_s)})" if count > 1 else ""

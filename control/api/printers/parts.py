@@ -22,14 +22,14 @@ def no_cells(obj: Any, now_s: float) -> dict[str, str]:
     return {}
 
 
-def joined(items: Iterable[str]) -> str:
+def join_or_none(items: Iterable[str]) -> str:
     """``a,b``, or ``<none>``."""
     return ",".join(items) or NONE
 
 
 def labels(pairs: Mapping[str, str]) -> str:
     """``a=b,c=d`` in key order, or ``<none>``."""
-    return joined(f"{key}={pairs[key]}" for key in sorted(pairs))
+    return join_or_none(f"{key}={pairs[key]}" for key in sorted(pairs))
 
 
 def selector(message: Any) -> str:
@@ -49,7 +49,7 @@ def _requirement(expression: Any) -> str:
 
 def first_of(items: Sequence[str], limit: int = LIST_MAX) -> str:
     """``a,b,c + 2 more...``, or ``<none>``."""
-    text = joined(items[:limit])
+    text = join_or_none(items[:limit])
     return text if len(items) <= limit else f"{text} + {len(items) - limit} more..."
 
 

@@ -69,11 +69,11 @@ def _init_status(pod: Any) -> str:
             continue
         if status.name in sidecars and status.started:
             continue
-        return f"Init:{_stuck(state) or f'{done}/{total}'}"
+        return f"Init:{_failure_reason(state) or f'{done}/{total}'}"
     return ""
 
 
-def _stuck(state: Any) -> str:
+def _failure_reason(state: Any) -> str:
     if state.HasField("terminated"):
         return state.terminated.reason or _exit_reason(state.terminated)
     waiting = state.waiting.reason if state.HasField("waiting") else ""

@@ -15,7 +15,7 @@ from control.api.kinds import by_message
 from control.api.scalars import JSON
 from control.api.validation.cluster import validate_finalize_update
 from control.api.validation.custom import check
-from control.api.validation.faults import NULL, Faults
+from control.api.validation.faults import NULL, FieldErrors
 from control.api.validation.objectmeta import validate_meta, validate_meta_update
 from control.api.validation.podupdates import validate_ephemeral_update as validate_ephemeral_update_of
 from control.api.validation.resize import validate_resize
@@ -31,7 +31,7 @@ RULES_SKIPPED = (
 
 def validate(obj: Any, kind: Kind | None = None) -> list[Cause]:
     """Return all errors of ``obj``; empty if it is valid. Its kind is looked up if it is not given."""
-    kind, errors = kind or by_message(obj), Faults()
+    kind, errors = kind or by_message(obj), FieldErrors()
     validate_meta(obj.metadata, kind, errors)
     load(kind.validation)(obj, errors)
     if kind.custom:
@@ -41,7 +41,7 @@ def validate(obj: Any, kind: Kind | None = None) -> list[Cause]:
 
 def validate_new(obj: Any, kind: Kind) -> list[Cause]:
     """Return all errors of creating ``obj``; includes ``validate(obj)``."""
-    errors = Faults()
+    errors = FieldErrors()
     load(kind.create_validation)(obj, errors)
     return validate(obj, kind) + errors.causes
 
@@ -54,7 +54,7 @@ def validate_update(new: Any, old: Any, kind: Kind | None = None) -> list[Cause]
     kind = kind or by_message(new)
     if kind.custom:
         return _validate_custom_update(new, old, kind, kind.custom).causes
-    errors = Faults()
+    errors = FieldErrors()
     validate_meta_update(new.metadata, old.metadata, errors)
     all_causes = validate(new, kind)
     known = validate(old, kind) if all_causes else []
@@ -63,8 +63,8 @@ def validate_update(new: Any, old: Any, kind: Kind | None = None) -> list[Cause]
     return errors.causes
 
 
-def _validate_custom_update(new: Any, old: Any, kind: Kind, custom: Custom, only_status: bool = False) -> Faults:
-    errors = Faults()
+def _validate_custom_update(new: Any, old: Any, kind: Kind, custom: Custom, only_status: bool = False) -> FieldErrors:
+    errors = FieldErrors()
     validate_meta_update(new.metadata, old.metadata, errors)
     validate_meta(new.metadata, kind, errors)
     _check_custom(custom, new, old, errors, only_status)
@@ -91,7 +91,7 @@ def validate_part(
         return validate_ephemeral_update(new, old)
     if subresource == "resize":
         return validate_resize_update(new, old)
-    errors = Faults()
+    errors = FieldErrors()
     if subresource == "finalize":
         validate_finalize_update(new, errors)
     return errors.causes
@@ -99,7 +99,7 @@ def validate_part(
 
 def _validate_status(new: Any, old: Any, kind: Kind) -> list[Cause]:
     """Return all errors in the status and metadata of ``new``. Metadata errors that ``old`` also has are allowed."""
-    errors, known = Faults(), Faults()
+    errors, known = FieldErrors(), FieldErrors()
     validate_meta(new.metadata, kind, errors)
     if errors.causes:
         validate_meta(old.metadata, kind, known)
@@ -108,7 +108,7 @@ def _validate_status(new: Any, old: Any, kind: Kind) -> list[Cause]:
     return errors.causes
 
 
-def _check_custom(custom: Custom, new: Any, old: Any | None, errors: Faults, only_status: bool = False) -> None:
+def _check_custom(custom: Custom, new: Any, old: Any | None, errors: FieldErrors, only_status: bool = False) -> None:
     """Check a custom object against its schema, then against the schema's CEL rules.
 
     Values that ``old`` also has may be invalid, because ``old`` may have been stored under another schema.
@@ -134,14 +134,14 @@ def _check_custom(custom: Custom, new: Any, old: Any | None, errors: Faults, onl
 
 
 def _schema_errors(data: JSON, schema: dict[str, Any], old: JSON = ABSENT) -> list[Cause]:
-    errors = Faults()
+    errors = FieldErrors()
     check(data, schema, "", errors, old)
     return errors.causes
 
 
 def validate_ephemeral_update(new: Any, old: Any) -> list[Cause]:
     """Return all errors in the ephemeral containers that ``new`` adds to the pod ``old``."""
-    errors = Faults()
+    errors = FieldErrors()
     validate_ephemeral_update_of(new, old, errors)
     known = validate(old)
     return [cause for cause in validate(new) if cause not in known] + errors.causes
@@ -149,14 +149,14 @@ def validate_ephemeral_update(new: Any, old: Any) -> list[Cause]:
 
 def validate_resize_update(new: Any, old: Any) -> list[Cause]:
     """Return all errors of resizing the containers of the pod ``old`` to the resources in ``new``."""
-    errors = Faults()
+    errors = FieldErrors()
     validate_resize(new, old, errors)
     known = validate(old)
     return errors.causes + [cause for cause in validate(new) if cause not in known]
 
 
 __all__ = [
-    "Faults",
+    "FieldErrors",
     "validate",
     "validate_ephemeral_update",
     "validate_new",

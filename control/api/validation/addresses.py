@@ -3,29 +3,29 @@
 import ipaddress
 
 from control.api.validation import names
-from control.api.validation.faults import Faults
+from control.api.validation.faults import FieldErrors
 from protos.k8s.networking_v1_pb2 import IPAddress, ServiceCIDR
 
 
-def validate_address(address: IPAddress, errors: Faults) -> None:
+def validate_address(address: IPAddress, errors: FieldErrors) -> None:
     """Check the reference to the object that owns the address."""
     parent = address.spec.parentRef
     for name in ("resource", "name"):
         if not getattr(parent, name):
             errors.required(f"spec.parentRef.{name}")
     if parent.group:
-        errors.each_invalid("spec.parentRef.group", parent.group, names.dns_subdomain(parent.group))
+        errors.invalid_for_each("spec.parentRef.group", parent.group, names.dns_subdomain(parent.group))
     for name in ("resource", "name", "namespace"):
         if value := getattr(parent, name):
-            errors.each_invalid(f"spec.parentRef.{name}", value, names.path_segment(value))
+            errors.invalid_for_each(f"spec.parentRef.{name}", value, names.path_segment(value))
 
 
-def validate_address_update(new: IPAddress, old: IPAddress, errors: Faults) -> None:
+def validate_address_update(new: IPAddress, old: IPAddress, errors: FieldErrors) -> None:
     """``spec.parentRef`` is immutable."""
     errors.immutable("spec.parentRef", new.spec.parentRef, old.spec.parentRef)
 
 
-def validate_range(range_: ServiceCIDR, errors: Faults) -> None:
+def validate_range(range_: ServiceCIDR, errors: FieldErrors) -> None:
     """Check the networks: one, or one of each IP family."""
     cidrs = range_.spec.cidrs
     if not cidrs:
@@ -35,7 +35,7 @@ def validate_range(range_: ServiceCIDR, errors: Faults) -> None:
     families = []
     for index, text in enumerate(cidrs):
         problems = names.cidr(text) or _not_canonical(text)
-        errors.each_invalid(f"spec.cidrs[{index}]", text, problems)
+        errors.invalid_for_each(f"spec.cidrs[{index}]", text, problems)
         families += [] if problems else [ipaddress.ip_network(text).version]
     if len(families) != len(set(families)):
         errors.invalid("spec.cidrs", [*cidrs], "may specify no more than one IP for each IP family, i.e 192.168.0.0/24")
@@ -46,6 +46,6 @@ def _not_canonical(text: str) -> list[str]:
     return [] if text == canonical else [f"must be in canonical form ({canonical!r})"]
 
 
-def validate_range_update(new: ServiceCIDR, old: ServiceCIDR, errors: Faults) -> None:
+def validate_range_update(new: ServiceCIDR, old: ServiceCIDR, errors: FieldErrors) -> None:
     """``spec.cidrs`` is immutable, because services use addresses from the range."""
     errors.immutable("spec.cidrs", [*new.spec.cidrs], [*old.spec.cidrs])

@@ -6,7 +6,7 @@ from typing import Any
 from control.api import quantity
 from control.api.resources import HUGE_PAGES
 from control.api.validation import names
-from control.api.validation.faults import Faults
+from control.api.validation.faults import FieldErrors
 from protos.k8s import core_v1_pb2 as core
 from protos.k8s.resource_pb2 import Quantity
 
@@ -27,7 +27,7 @@ QUOTA_RESOURCES = COUNTS | CONTAINER_RESOURCES | POD_RESOURCES | DISK
 """The resources that a quota can limit, besides huge pages and names with a domain or ``count/`` prefix."""
 
 
-def validate_resource(name: str, path: str, purpose: str, errors: Faults) -> None:
+def validate_resource(name: str, path: str, purpose: str, errors: FieldErrors) -> None:
     """Check a resource name for quotas, containers or pods, or for any use if ``purpose`` is empty."""
     problems = names.qualified(name)
     if purpose == "for pods":
@@ -43,10 +43,10 @@ def validate_resource(name: str, path: str, purpose: str, errors: Faults) -> Non
             problems.append("must be a standard resource type or fully qualified")
         if not {"for quota": is_for_quotas, "for containers": _is_for_containers}.get(purpose, bool)(name):
             problems.append(f"must be a standard resource {purpose}")
-    errors.each_invalid(path, name, problems)
+    errors.invalid_for_each(path, name, problems)
 
 
-def validate_amount(name: str, amount: Quantity, path: str, errors: Faults) -> Fraction:
+def validate_amount(name: str, amount: Quantity, path: str, errors: FieldErrors) -> Fraction:
     """Check that an amount is not negative, and is an integer for an indivisible resource. Returns the value."""
     value = value_of(amount, path, errors)
     if value < 0:
@@ -56,7 +56,7 @@ def validate_amount(name: str, amount: Quantity, path: str, errors: Faults) -> F
     return value
 
 
-def validate_positive(amount: Quantity, path: str, errors: Faults) -> bool:
+def validate_positive(amount: Quantity, path: str, errors: FieldErrors) -> bool:
     """The amount must be above zero. Returns whether it is."""
     is_positive = value_of(amount, path, errors) > 0
     if not is_positive:
@@ -64,7 +64,7 @@ def validate_positive(amount: Quantity, path: str, errors: Faults) -> bool:
     return is_positive
 
 
-def value_of(amount: Quantity, path: str, errors: Faults) -> Fraction:
+def value_of(amount: Quantity, path: str, errors: FieldErrors) -> Fraction:
     """The value of a quantity. An invalid one is reported as an error, and counts as 0."""
     try:
         return quantity.parse(amount.string or "0")
@@ -103,7 +103,7 @@ def can_be_overcommitted(name: str) -> bool:
 def validate_requirements(
     resources: core.ResourceRequirements,
     path: str,
-    errors: Faults,
+    errors: FieldErrors,
     claims: frozenset[str] = frozenset(),
     purpose: str = "for containers",
 ) -> None:
@@ -125,8 +125,8 @@ def validate_requirements(
     _validate_claims(resources.claims, f"{path}.claims", claims, errors)
 
 
-def _validate_request(name: str, resources: core.ResourceRequirements, path: str, errors: Faults) -> None:
-    ignored = Faults()
+def _validate_request(name: str, resources: core.ResourceRequirements, path: str, errors: FieldErrors) -> None:
+    ignored = FieldErrors()
     request, at = resources.requests[name], f"{path}.requests"
     request_value = value_of(request, at, ignored)
     if name not in resources.limits:
@@ -141,17 +141,17 @@ def _validate_request(name: str, resources: core.ResourceRequirements, path: str
         errors.invalid(at, request.string, f"must be less than or equal to {name} limit of {limit.string}")
 
 
-def _validate_pages(name: str, amount: Quantity, path: str, errors: Faults) -> None:
+def _validate_pages(name: str, amount: Quantity, path: str, errors: FieldErrors) -> None:
     """The amount must be a multiple of the huge page size."""
     if not name.startswith(HUGE_PAGES):
         return
-    ignored = Faults()
+    ignored = FieldErrors()
     size = value_of(Quantity(string=name.removeprefix(HUGE_PAGES)), path, ignored)
     if size <= 0 or size.denominator != 1 or value_of(amount, path, ignored) % size:
         errors.invalid(path, amount.string, f"{amount.string} is not positive integer multiple of {name}")
 
 
-def _validate_claims(claims: Any, path: str, known: frozenset[str], errors: Faults) -> None:
+def _validate_claims(claims: Any, path: str, known: frozenset[str], errors: FieldErrors) -> None:
     seen: set[str] = set()
     for index, claim in enumerate(claims):
         at, key = f"{path}[{index}]", f"{claim.name}/{claim.request}" if claim.request else claim.name
@@ -159,7 +159,7 @@ def _validate_claims(claims: Any, path: str, known: frozenset[str], errors: Faul
             errors.required(at)
             continue
         if claim.request and claim.name not in seen:
-            errors.each_invalid(f"{at}.request", claim.request, names.dns_label(claim.request))
+            errors.invalid_for_each(f"{at}.request", claim.request, names.dns_label(claim.request))
         if claim.name in seen or key in seen:
             errors.duplicate(at, claim.name if claim.name in seen else key)
         elif not claim.request and any(other.startswith(f"{claim.name}/") for other in seen):

@@ -1,12 +1,12 @@
 """Validation of API services."""
 
-from control.api.validation.faults import Faults
+from control.api.validation.faults import FieldErrors
 from protos.k8s.apiregistration_v1_pb2 import APIService
 
 GROUP_PRIORITY_MAX, VERSION_PRIORITY_MAX = 20000, 1000
 
 
-def validate_api_service(service: APIService, errors: Faults) -> None:
+def validate_api_service(service: APIService, errors: FieldErrors) -> None:
     """Check that the name matches the group and version, and check the priorities and the backing service."""
     spec, expected = service.spec, f"{service.spec.version}.{service.spec.group}"
     if service.metadata.name != expected:

@@ -5,8 +5,8 @@ from typing import Any
 from control.api.quantity import QuantityError, parse
 from control.api.validation import names
 from control.api.validation.amounts import validate_resource
-from control.api.validation.faults import Faults
-from control.api.validation.references import validate_named
+from control.api.validation.faults import FieldErrors
+from control.api.validation.references import validate_object_reference
 from protos.k8s import autoscaling_v2_pb2 as autoscaling
 
 METRICS = {
@@ -21,7 +21,7 @@ TARGETS = ("Utilization", "Value", "AverageValue")
 WINDOW_S_MAX, PERIOD_S_MAX = 3600, 1800
 
 
-def validate_autoscaler(scaler: autoscaling.HorizontalPodAutoscaler, errors: Faults) -> None:
+def validate_autoscaler(scaler: autoscaling.HorizontalPodAutoscaler, errors: FieldErrors) -> None:
     """Check the scale target, the replica limits, the metrics and the scaling behavior."""
     spec = scaler.spec
     errors.at_least("spec.minReplicas", spec.minReplicas, 1)
@@ -39,14 +39,14 @@ def validate_autoscaler(scaler: autoscaling.HorizontalPodAutoscaler, errors: Fau
             _validate_scaling(getattr(spec.behavior, name), f"spec.behavior.{name}", errors)
 
 
-def _validate_reference(reference: autoscaling.CrossVersionObjectReference, path: str, errors: Faults) -> None:
-    validate_named(reference, path, errors)
+def _validate_reference(reference: autoscaling.CrossVersionObjectReference, path: str, errors: FieldErrors) -> None:
+    validate_object_reference(reference, path, errors)
     version = reference.apiVersion
     if version.count("/") > 1:
         errors.invalid(f"{path}.apiVersion", version, f"unexpected GroupVersion string: {version}")
 
 
-def _validate_metric(metric: autoscaling.MetricSpec, path: str, errors: Faults) -> None:
+def _validate_metric(metric: autoscaling.MetricSpec, path: str, errors: FieldErrors) -> None:
     if not metric.type:
         errors.required(f"{path}.type", "must specify a metric source type")
     if metric.type not in METRICS:
@@ -64,7 +64,7 @@ def _validate_metric(metric: autoscaling.MetricSpec, path: str, errors: Faults) 
             errors.forbidden(f"{path}.{name}", "must populate the given metric source only")
 
 
-def _validate_source(name: str, source: Any, path: str, errors: Faults) -> None:
+def _validate_source(name: str, source: Any, path: str, errors: FieldErrors) -> None:
     target = source.target
     if name == "object":
         _validate_reference(source.describedObject, f"{path}.describedObject", errors)
@@ -73,7 +73,7 @@ def _validate_source(name: str, source: Any, path: str, errors: Faults) -> None:
         if not metric:
             errors.required(f"{path}.metric.name", "must specify a metric name")
         else:
-            errors.each_invalid(f"{path}.metric.name", metric, names.path_segment(metric))
+            errors.invalid_for_each(f"{path}.metric.name", metric, names.path_segment(metric))
     elif not source.name:
         errors.required(f"{path}.name", "must specify a resource name")
     if name == "containerResource":
@@ -82,16 +82,16 @@ def _validate_source(name: str, source: Any, path: str, errors: Faults) -> None:
     _validate_choice(name, target, f"{path}.target", errors)
 
 
-def _validate_container(source: Any, path: str, errors: Faults) -> None:
+def _validate_container(source: Any, path: str, errors: FieldErrors) -> None:
     if source.name:
         validate_resource(source.name, f"{path}.name", "for containers", errors)
     if not source.container:
         errors.required(f"{path}.container", "must specify a container")
     else:
-        errors.each_invalid(f"{path}.container", source.container, names.dns_label(source.container))
+        errors.invalid_for_each(f"{path}.container", source.container, names.dns_label(source.container))
 
 
-def _validate_target(target: autoscaling.MetricTarget, path: str, errors: Faults) -> None:
+def _validate_target(target: autoscaling.MetricTarget, path: str, errors: FieldErrors) -> None:
     if not target.type:
         errors.required(f"{path}.type", "must specify a metric target type")
     if target.type not in TARGETS:
@@ -103,7 +103,7 @@ def _validate_target(target: autoscaling.MetricTarget, path: str, errors: Faults
         errors.invalid(f"{path}.averageUtilization", target.averageUtilization, "must be greater than 0")
 
 
-def _validate_choice(name: str, target: autoscaling.MetricTarget, path: str, errors: Faults) -> None:
+def _validate_choice(name: str, target: autoscaling.MetricTarget, path: str, errors: FieldErrors) -> None:
     """Which values a target must have, and which exclude each other, depends on the kind of metric."""
     value, average, utilization = map(target.HasField, ("value", "averageValue", "averageUtilization"))
     if name == "pods" and not average:
@@ -127,7 +127,7 @@ def _is_positive(text: str) -> bool:
         return False
 
 
-def _validate_scaling(rules: autoscaling.HPAScalingRules, path: str, errors: Faults) -> None:
+def _validate_scaling(rules: autoscaling.HPAScalingRules, path: str, errors: FieldErrors) -> None:
     window_s = rules.stabilizationWindowSeconds
     if window_s < 0:
         errors.invalid(f"{path}.stabilizationWindowSeconds", window_s, "must be greater than or equal to zero")

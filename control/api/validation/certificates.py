@@ -3,7 +3,7 @@
 from cryptography import x509
 
 from control.api.validation import names
-from control.api.validation.faults import Faults
+from control.api.validation.faults import FieldErrors
 from protos.k8s.certificates_v1_pb2 import CertificateSigningRequest
 
 APPROVED, DENIED, FAILED = "Approved", "Denied", "Failed"
@@ -13,10 +13,10 @@ USAGES = (
     *("email protection", "s/mime", "ipsec end system", "ipsec tunnel", "ipsec user", "timestamping", "ocsp signing"),
     *("microsoft sgc", "netscape sgc"),
 )
-LIFE_S_MIN, SIGNER_MAX = 600, 571
+LIFETIME_S_MIN, SIGNER_MAX = 600, 571
 
 
-def validate_request(request: CertificateSigningRequest, errors: Faults) -> None:
+def validate_request(request: CertificateSigningRequest, errors: FieldErrors) -> None:
     """Check the PKCS #10 request, the signer, the usages, and the conditions."""
     spec = request.spec
     if problem := _request_error(spec.request):
@@ -32,16 +32,16 @@ def validate_request(request: CertificateSigningRequest, errors: Faults) -> None
     elif len(spec.signerName) > SIGNER_MAX:
         errors.too_long("spec.signerName", SIGNER_MAX)
     else:
-        errors.each_invalid("spec.signerName", spec.signerName, names.domain_path(spec.signerName))
-    if spec.HasField("expirationSeconds") and spec.expirationSeconds < LIFE_S_MIN:
-        message = f"may not specify a duration less than {LIFE_S_MIN} seconds (10 minutes)"
+        errors.invalid_for_each("spec.signerName", spec.signerName, names.domain_path(spec.signerName))
+    if spec.HasField("expirationSeconds") and spec.expirationSeconds < LIFETIME_S_MIN:
+        message = f"may not specify a duration less than {LIFETIME_S_MIN} seconds (10 minutes)"
         errors.invalid("spec.expirationSeconds", spec.expirationSeconds, message)
     _validate_conditions(request, errors)
     if request.status.certificate and not _is_certificate(request.status.certificate):
         errors.invalid("status.certificate", None, "must contain one or more PEM blocks, all of type CERTIFICATE")
 
 
-def _validate_conditions(request: CertificateSigningRequest, errors: Faults) -> None:
+def _validate_conditions(request: CertificateSigningRequest, errors: FieldErrors) -> None:
     seen: set[str] = set()
     for index, condition in enumerate(request.status.conditions):
         path = f"status.conditions[{index}]"
@@ -56,7 +56,9 @@ def _validate_conditions(request: CertificateSigningRequest, errors: Faults) -> 
         errors.invalid("status.conditions", None, "Approved and Denied conditions are mutually exclusive")
 
 
-def validate_request_update(new: CertificateSigningRequest, old: CertificateSigningRequest, errors: Faults) -> None:
+def validate_request_update(
+    new: CertificateSigningRequest, old: CertificateSigningRequest, errors: FieldErrors
+) -> None:
     """Decisions and the certificate are final."""
     remaining = {condition.type for condition in new.status.conditions}
     for condition in old.status.conditions:

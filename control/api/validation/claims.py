@@ -6,23 +6,25 @@ from typing import Any
 from control.api import claims, meta
 from control.api.validation import names
 from control.api.validation.amounts import validate_positive
-from control.api.validation.faults import NULL, Faults, Shown
+from control.api.validation.faults import NULL, FieldErrors, Verbatim
 from control.api.validation.objectmeta import validate_annotations, validate_labels, validate_selector
 from protos.k8s import core_v1_pb2 as core
 
 ACCESS_MODES = ("ReadWriteOnce", "ReadOnlyMany", "ReadWriteMany", "ReadWriteOncePod")
 VOLUME_MODES = ("Block", "Filesystem")
-FIXED = "spec is immutable after creation except resources.requests and volumeAttributesClassName for bound claims"
+IMMUTABLE_SPEC = (
+    "spec is immutable after creation except resources.requests and volumeAttributesClassName for bound claims"
+)
 IN_TEMPLATES = ("annotations", "labels")
 """The metadata that a claim template may set. The rest is derived from the pod's name."""
 
 
-def validate_claim(claim: core.PersistentVolumeClaim, errors: Faults) -> None:
+def validate_claim(claim: core.PersistentVolumeClaim, errors: FieldErrors) -> None:
     """Check everything below ``spec``."""
     validate_claim_spec(claim.spec, "spec", errors)
 
 
-def validate_claim_template(template: core.PersistentVolumeClaimTemplate, path: str, errors: Faults) -> None:
+def validate_claim_template(template: core.PersistentVolumeClaimTemplate, path: str, errors: FieldErrors) -> None:
     """Check the claim template of an ephemeral volume."""
     validate_annotations(template.metadata.annotations, f"{path}.metadata.annotations", errors)
     validate_labels(template.metadata.labels, f"{path}.metadata.labels", errors)
@@ -32,7 +34,7 @@ def validate_claim_template(template: core.PersistentVolumeClaimTemplate, path: 
     validate_claim_spec(template.spec, f"{path}.spec", errors)
 
 
-def validate_claim_spec(spec: core.PersistentVolumeClaimSpec, path: str, errors: Faults) -> None:
+def validate_claim_spec(spec: core.PersistentVolumeClaimSpec, path: str, errors: FieldErrors) -> None:
     """Check the access modes, the selector, the requested size, the classes and the data source."""
     if not spec.accessModes:
         errors.required(f"{path}.accessModes", "at least 1 access mode is required")
@@ -49,7 +51,7 @@ def validate_claim_spec(spec: core.PersistentVolumeClaimSpec, path: str, errors:
     validate_class(spec, "volumeAttributesClassName", path, errors)
 
 
-def validate_modes(modes: Sequence[str], path: str, errors: Faults) -> None:
+def validate_modes(modes: Sequence[str], path: str, errors: FieldErrors) -> None:
     """Check each access mode. ReadWriteOncePod excludes the others."""
     for mode in modes:
         if mode not in ACCESS_MODES:
@@ -58,38 +60,40 @@ def validate_modes(modes: Sequence[str], path: str, errors: Faults) -> None:
         errors.forbidden(path, "may not use ReadWriteOncePod with other access modes")
 
 
-def validate_class(spec: Any, field: str, path: str, errors: Faults) -> None:
+def validate_class(spec: Any, field: str, path: str, errors: FieldErrors) -> None:
     """Check the name of a class, if there is one."""
     name = getattr(spec, field)
     if name:
-        errors.each_invalid(f"{path}.{field}", name, names.dns_subdomain(name))
+        errors.invalid_for_each(f"{path}.{field}", name, names.dns_subdomain(name))
 
 
-def _validate_data(spec: core.PersistentVolumeClaimSpec, path: str, errors: Faults) -> None:
+def _validate_data(spec: core.PersistentVolumeClaimSpec, path: str, errors: FieldErrors) -> None:
     """Check ``dataSource`` and ``dataSourceRef``, which must agree."""
     for field in ("dataSource", "dataSourceRef"):
         if spec.HasField(field):
             _validate_source(getattr(spec, field), f"{path}.{field}", errors)
     if not spec.HasField("dataSource") or not spec.HasField("dataSourceRef"):
         return
-    source, ref, placeholder = spec.dataSource, spec.dataSourceRef, Shown("{}")
+    source, ref, placeholder = spec.dataSource, spec.dataSourceRef, Verbatim("{}")
     if ref.namespace:
         errors.invalid(path, placeholder, "may not be specified when dataSourceRef.namespace is specified")
     elif (source.apiGroup, source.kind, source.name) != (ref.apiGroup, ref.kind, ref.name):
         errors.invalid(path, placeholder, "must match dataSourceRef")
 
 
-def _validate_source(source: Any, path: str, errors: Faults) -> None:
+def _validate_source(source: Any, path: str, errors: FieldErrors) -> None:
     for field in ("name", "kind"):
         if not getattr(source, field):
             errors.required(f"{path}.{field}")
     if not source.apiGroup and source.kind != "PersistentVolumeClaim":
         errors.invalid(path, source.kind, "must be 'PersistentVolumeClaim' when referencing the default apiGroup")
     if source.apiGroup:
-        errors.each_invalid(f"{path}.apiGroup", source.apiGroup, names.dns_subdomain(source.apiGroup))
+        errors.invalid_for_each(f"{path}.apiGroup", source.apiGroup, names.dns_subdomain(source.apiGroup))
 
 
-def validate_claim_update(new: core.PersistentVolumeClaim, old: core.PersistentVolumeClaim, errors: Faults) -> None:
+def validate_claim_update(
+    new: core.PersistentVolumeClaim, old: core.PersistentVolumeClaim, errors: FieldErrors
+) -> None:
     """A bound claim may change its attributes class and size. The volume and storage class can be set if unset."""
     allowed: core.PersistentVolumeClaimSpec = meta.copy_of(old.spec)
     mutable = ["volumeName"] if not old.spec.volumeName else []
@@ -102,7 +106,7 @@ def validate_claim_update(new: core.PersistentVolumeClaim, old: core.PersistentV
         if new.spec.HasField(name):
             setattr(allowed, name, getattr(new.spec, name))
     if not meta.equal(new.spec, allowed):
-        errors.forbidden("spec", FIXED)
+        errors.forbidden("spec", IMMUTABLE_SPEC)
     requested, before = claims.size(new.spec.resources.requests), claims.size(old.spec.resources.requests)
     if requested < before and requested <= claims.size(old.status.capacity):
         errors.forbidden("spec.resources.requests.storage", "field can not be less than status.capacity")

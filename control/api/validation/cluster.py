@@ -2,26 +2,26 @@
 
 from control.api.validation import names
 from control.api.validation.amounts import validate_amount
-from control.api.validation.faults import Faults
-from control.api.validation.goform import go_form
+from control.api.validation.faults import FieldErrors
+from control.api.validation.goform import go_json
 from control.api.validation.objectmeta import validate_finalizer_domain
 from control.api.validation.placement import EFFECTS
 from protos.k8s import coordination_v1_pb2 as coordination
 from protos.k8s import core_v1_pb2 as core
 
 
-def validate_node(node: core.Node, errors: Faults) -> None:
+def validate_node(node: core.Node, errors: FieldErrors) -> None:
     """Check the taints, which must be unique by key and effect, the resources and the address ranges."""
     seen = set()
     for index, taint in enumerate(node.spec.taints):
         path = f"metadata.taints[{index}]"
-        errors.each_invalid(f"{path}.key", taint.key, names.qualified(taint.key))
+        errors.invalid_for_each(f"{path}.key", taint.key, names.qualified(taint.key))
         problems = names.label_value(taint.value)
         if problems:
             errors.invalid(f"{path}.value", taint.value, ";".join(problems))
         errors.one_of(f"{path}.effect", taint.effect, EFFECTS, in_order=True)
         if (taint.key, taint.effect) in seen:
-            errors.duplicate(path, go_form(taint), "taints must be unique by key and effect pair")
+            errors.duplicate(path, go_json(taint), "taints must be unique by key and effect pair")
         seen.add((taint.key, taint.effect))
     for field in ("capacity", "allocatable"):
         for name, amount in sorted(getattr(node.status, field).items()):
@@ -29,15 +29,15 @@ def validate_node(node: core.Node, errors: Faults) -> None:
     addresses = [(address.type, address.address) for address in node.status.addresses]
     for index, address in enumerate(node.status.addresses):
         if addresses.index(addresses[index]) < index:
-            errors.duplicate(f"status.addresses[{index}]", go_form(address))
+            errors.duplicate(f"status.addresses[{index}]", go_json(address))
     ranges = [*node.spec.podCIDRs] or [node.spec.podCIDR] * bool(node.spec.podCIDR)
     for index, text in enumerate(ranges):
-        errors.each_invalid(f"spec.podCIDRs[{index}]", text, names.first_cidr(text))
+        errors.invalid_for_each(f"spec.podCIDRs[{index}]", text, names.first_cidr(text))
     if len({":" in text for text in ranges}) < len(ranges):
         errors.invalid("spec.podCIDRs", ranges, "may specify no more than one CIDR for each IP family")
 
 
-def validate_node_update(new: core.Node, old: core.Node, errors: Faults) -> None:
+def validate_node_update(new: core.Node, old: core.Node, errors: FieldErrors) -> None:
     """Provider ID and pod address ranges cannot change once they are set. Pods have addresses from these ranges."""
     message = 'node updates may not change {} except from "" to valid'
     before = [*old.spec.podCIDRs] or [old.spec.podCIDR]
@@ -47,31 +47,31 @@ def validate_node_update(new: core.Node, old: core.Node, errors: Faults) -> None
         errors.forbidden("spec.providerID", message.format("providerID"))
 
 
-def validate_namespace(namespace: core.Namespace, errors: Faults) -> None:
+def validate_namespace(namespace: core.Namespace, errors: FieldErrors) -> None:
     """Finalizers must be qualified names."""
     for finalizer in namespace.spec.finalizers:
         _validate_finalizer(finalizer, "spec.finalizers", errors)
 
 
-def validate_finalize_update(namespace: core.Namespace, errors: Faults) -> None:
+def validate_finalize_update(namespace: core.Namespace, errors: FieldErrors) -> None:
     """Check the finalizers that remain."""
     for index, finalizer in enumerate(namespace.spec.finalizers):
         _validate_finalizer(finalizer, f"spec.finalizers[{index}]", errors)
 
 
-def _validate_finalizer(finalizer: str, path: str, errors: Faults) -> None:
-    errors.each_invalid(path, finalizer, names.qualified(finalizer))
+def _validate_finalizer(finalizer: str, path: str, errors: FieldErrors) -> None:
+    errors.invalid_for_each(path, finalizer, names.qualified(finalizer))
     validate_finalizer_domain(finalizer, path, errors)
 
 
-def validate_lease(lease: coordination.Lease, errors: Faults) -> None:
+def validate_lease(lease: coordination.Lease, errors: FieldErrors) -> None:
     """The duration must be positive, the number of transitions not negative."""
     if lease.spec.HasField("leaseDurationSeconds") and lease.spec.leaseDurationSeconds <= 0:
         errors.invalid("spec.leaseDurationSeconds", lease.spec.leaseDurationSeconds, "must be greater than 0")
     errors.at_least("spec.leaseTransitions", lease.spec.leaseTransitions, 0)
 
 
-def validate_event(event: core.Event, errors: Faults) -> None:
+def validate_event(event: core.Event, errors: FieldErrors) -> None:
     """An event must be in the namespace of its object; if that is cluster-scoped, in ``default`` or ``kube-system``."""
     involved = event.involvedObject
     if involved.namespace and involved.namespace != event.metadata.namespace:

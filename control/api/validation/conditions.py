@@ -5,13 +5,13 @@ from collections.abc import Sequence
 from typing import Any
 
 from control.api.validation import names
-from control.api.validation.faults import Faults
+from control.api.validation.faults import FieldErrors
 from protos.k8s.meta_v1_pb2 import Condition
 
 STATUSES = ("False", "True", "Unknown")
 REASON_MAX, MESSAGE_MAX = 1 << 10, 32 << 10
 REASON = "[A-Za-z]([A-Za-z0-9_,:]*[A-Za-z0-9_])?"
-REASON_RULE = names.sentence(
+REASON_RULE = names.regex_error(
     "a condition reason must start with alphabetic character, optionally followed by a string of alphanumeric "
     "characters or '_,:', and must end with an alphanumeric character or '_'",
     REASON,
@@ -23,7 +23,7 @@ REASON_RULE = names.sentence(
 )
 
 
-def validate_conditions(conditions: Sequence[Condition], errors: Faults, path: str = "status.conditions") -> None:
+def validate_conditions(conditions: Sequence[Condition], errors: FieldErrors, path: str = "status.conditions") -> None:
     """Check standard conditions (``metav1.Condition``). Types must be unique."""
     seen: set[str] = set()
     for index, condition in enumerate(conditions):
@@ -34,8 +34,8 @@ def validate_conditions(conditions: Sequence[Condition], errors: Faults, path: s
         _validate_condition(condition, at, errors)
 
 
-def _validate_condition(condition: Condition, path: str, errors: Faults) -> None:
-    errors.each_invalid(f"{path}.type", condition.type, names.qualified(condition.type))
+def _validate_condition(condition: Condition, path: str, errors: FieldErrors) -> None:
+    errors.invalid_for_each(f"{path}.type", condition.type, names.qualified(condition.type))
     if condition.status not in STATUSES:
         errors.not_supported(f"{path}.status", condition.status, STATUSES)
     if condition.observedGeneration < 0:
@@ -52,7 +52,7 @@ def _validate_condition(condition: Condition, path: str, errors: Faults) -> None
             errors.too_long(f"{path}.{name}", max_bytes)
 
 
-def validate_named_conditions(new: Any, old: Any, errors: Faults) -> None:
+def validate_named_conditions(new: Any, old: Any, errors: FieldErrors) -> None:
     """Check that conditions have a unique, non-empty type. For flow schemas and priority levels."""
     seen: set[str] = set()
     for index, condition in enumerate(new.status.conditions):
@@ -64,7 +64,7 @@ def validate_named_conditions(new: Any, old: Any, errors: Faults) -> None:
             errors.required(path)
 
 
-def validate_condition_statuses(new: Any, old: Any, errors: Faults) -> None:
+def validate_condition_statuses(new: Any, old: Any, errors: FieldErrors) -> None:
     """Check that the status of each condition is True, False or Unknown. For API services."""
     for index, condition in enumerate(new.status.conditions):
         if condition.status not in STATUSES:

@@ -4,7 +4,7 @@ import json
 from typing import Any
 
 from control.api.validation import names
-from control.api.validation.faults import Faults
+from control.api.validation.faults import FieldErrors
 from protos.k8s import core_v1_pb2 as core
 
 SIZE_MAX = 1 << 20
@@ -20,22 +20,22 @@ LOGIN = ("username", "password")
 """The keys of basic authentication. At least one is required."""
 
 
-def validate_config_map(config: core.ConfigMap, errors: Faults) -> None:
+def validate_config_map(config: core.ConfigMap, errors: FieldErrors) -> None:
     """Keys must be file names, each in only one of the two maps. All values together have at most 1 MiB."""
     for key in sorted(config.data):
-        errors.each_invalid(f"data[{key}]", key, names.config_key(key))
+        errors.invalid_for_each(f"data[{key}]", key, names.config_key(key))
         if key in config.binaryData:
             errors.invalid(f"data[{key}]", key, "duplicate of key present in binaryData")
     for key in sorted(config.binaryData):
-        errors.each_invalid(f"binaryData[{key}]", key, names.config_key(key))
+        errors.invalid_for_each(f"binaryData[{key}]", key, names.config_key(key))
     if sum(len(value.encode()) for value in config.data.values()) + _size(config.binaryData) > SIZE_MAX:
         errors.too_long("", SIZE_MAX)
 
 
-def validate_secret(secret: core.Secret, errors: Faults) -> None:
+def validate_secret(secret: core.Secret, errors: FieldErrors) -> None:
     """Keys must be file names and include those that the type requires. All values together have at most 1 MiB."""
     for key in sorted(secret.data):
-        errors.each_invalid(f"data[{key}]", key, names.config_key(key))
+        errors.invalid_for_each(f"data[{key}]", key, names.config_key(key))
     if _size(secret.data) > SIZE_MAX:
         errors.too_long("data", SIZE_MAX)
     for key in REQUIRED_KEYS.get(secret.type, ()):
@@ -65,11 +65,11 @@ def _size(data: Any) -> int:
     return sum(map(len, data.values()))
 
 
-def validate_service_account(account: core.ServiceAccount, errors: Faults) -> None:
+def validate_service_account(account: core.ServiceAccount, errors: FieldErrors) -> None:
     """There is nothing to check besides the metadata."""
 
 
-def validate_immutable_update(new: Any, old: Any, errors: Faults) -> None:
+def validate_immutable_update(new: Any, old: Any, errors: FieldErrors) -> None:
     """With ``immutable: true``, neither the data nor this field can change."""
     if not old.immutable:
         return
@@ -80,7 +80,7 @@ def validate_immutable_update(new: Any, old: Any, errors: Faults) -> None:
             errors.forbidden(name, "field is immutable when `immutable` is set")
 
 
-def validate_secret_update(new: core.Secret, old: core.Secret, errors: Faults) -> None:
+def validate_secret_update(new: core.Secret, old: core.Secret, errors: FieldErrors) -> None:
     """The type cannot change."""
     errors.immutable("type", new.type, old.type)
     validate_immutable_update(new, old, errors)

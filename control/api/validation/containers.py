@@ -6,7 +6,7 @@ from typing import Any
 
 from control.api.validation import names
 from control.api.validation.amounts import validate_requirements
-from control.api.validation.faults import Faults
+from control.api.validation.faults import FieldErrors
 from control.api.validation.mounts import validate_devices, validate_mounts
 from control.api.validation.probes import validate_handler, validate_probe
 from control.api.validation.references import validate_value_from
@@ -56,7 +56,7 @@ class Pod:
         return not self.spec.HasField("hostUsers") or self.spec.hostUsers
 
 
-def validate_containers(pod: Pod, path: str, errors: Faults) -> None:
+def validate_containers(pod: Pod, path: str, errors: FieldErrors) -> None:
     """Check the containers of all three lists."""
     containers, at = pod.spec.containers, f"{path}.containers"
     if not containers:
@@ -64,7 +64,7 @@ def validate_containers(pod: Pod, path: str, errors: Faults) -> None:
     seen: set[str] = set()
     for index, container in enumerate(containers):
         _validate_container(container, f"{at}[{index}]", pod, errors)
-        _note(container.name, f"{at}[{index}]", seen, errors)
+        _check_unique_name(container.name, f"{at}[{index}]", seen, errors)
         _validate_hooks_and_probes(container, f"{at}[{index}]", pod, errors)
         _validate_restarts(container, f"{at}[{index}]", errors)
     _validate_host_ports(containers, at, errors)
@@ -72,19 +72,19 @@ def validate_containers(pod: Pod, path: str, errors: Faults) -> None:
     _validate_ephemeral(pod, f"{path}.ephemeralContainers", errors)
 
 
-def _note(name: str, path: str, seen: set[str], errors: Faults) -> None:
+def _check_unique_name(name: str, path: str, seen: set[str], errors: FieldErrors) -> None:
     """Record the name of a container, and report it if it is not unique in the pod."""
     if name in seen:
         errors.duplicate(f"{path}.name", name)
     seen.add(name)
 
 
-def _validate_init(pod: Pod, path: str, seen: set[str], errors: Faults) -> None:
+def _validate_init(pod: Pod, path: str, seen: set[str], errors: FieldErrors) -> None:
     for index, container in enumerate(pod.spec.initContainers):
         at = f"{path}[{index}]"
         _validate_container(container, at, pod, errors)
         _validate_restarts(container, at, errors)
-        _note(container.name, at, seen, errors)
+        _check_unique_name(container.name, at, seen, errors)
         _validate_host_ports([container], path, errors)
         if container.restartPolicy == "Always":
             _validate_hooks_and_probes(container, at, pod, errors)
@@ -98,7 +98,7 @@ def _validate_init(pod: Pod, path: str, seen: set[str], errors: Faults) -> None:
                 errors.invalid(f"{at}.resizePolicy[{number}].restartPolicy", policy.restartPolicy, message)
 
 
-def _validate_ephemeral(pod: Pod, path: str, errors: Faults) -> None:
+def _validate_ephemeral(pod: Pod, path: str, errors: FieldErrors) -> None:
     others = {container.name for container in (*pod.spec.containers, *pod.spec.initContainers)}
     seen = {*others}
     for index, ephemeral in enumerate(pod.spec.ephemeralContainers):
@@ -106,7 +106,7 @@ def _validate_ephemeral(pod: Pod, path: str, errors: Faults) -> None:
         container.ParseFromString(ephemeral.ephemeralContainerCommon.SerializeToString())
         _validate_container(container, at, pod, errors)
         _validate_image(container, at, errors)
-        _note(container.name, at, seen, errors)
+        _check_unique_name(container.name, at, seen, errors)
         if ephemeral.targetContainerName and ephemeral.targetContainerName not in others:
             errors.not_found(f"{at}.targetContainerName", ephemeral.targetContainerName)
         for field, value in container.ListFields():
@@ -119,12 +119,12 @@ def _validate_ephemeral(pod: Pod, path: str, errors: Faults) -> None:
                     errors.forbidden(f"{at}.volumeMounts[{number}].{name}", NOT_EPHEMERAL)
 
 
-def _validate_container(container: core.Container, path: str, pod: Pod, errors: Faults) -> None:
+def _validate_container(container: core.Container, path: str, pod: Pod, errors: FieldErrors) -> None:
     """Check what containers of all lists have in common."""
     if not container.name:
         errors.required(f"{path}.name")
     else:
-        errors.each_invalid(f"{path}.name", container.name, names.dns_label(container.name))
+        errors.invalid_for_each(f"{path}.name", container.name, names.dns_label(container.name))
     if not container.image:
         errors.required(f"{path}.image")
     policy = container.terminationMessagePolicy
@@ -139,19 +139,19 @@ def _validate_container(container: core.Container, path: str, pod: Pod, errors: 
     validate_container_security(container.securityContext, f"{path}.securityContext", pod.has_host_users, errors)
 
 
-def validate_images(spec: core.PodSpec, path: str, errors: Faults) -> None:
+def validate_images(spec: core.PodSpec, path: str, errors: FieldErrors) -> None:
     """Check the names of the images. Templates may have spaces around them, pods may not."""
     for name in ("containers", "initContainers"):
         for index, container in enumerate(getattr(spec, name)):
             _validate_image(container, f"{path}.{name}[{index}]", errors)
 
 
-def _validate_image(container: core.Container, path: str, errors: Faults) -> None:
+def _validate_image(container: core.Container, path: str, errors: FieldErrors) -> None:
     if container.image != container.image.strip():
         errors.invalid(f"{path}.image", container.image, "must not have leading or trailing whitespace")
 
 
-def _validate_hooks_and_probes(container: core.Container, path: str, pod: Pod, errors: Faults) -> None:
+def _validate_hooks_and_probes(container: core.Container, path: str, pod: Pod, errors: FieldErrors) -> None:
     """Check the hooks and probes."""
     grace_s, lifecycle = pod.spec.terminationGracePeriodSeconds, container.lifecycle
     for name in ("postStart", "preStop"):
@@ -162,7 +162,7 @@ def _validate_hooks_and_probes(container: core.Container, path: str, pod: Pod, e
             validate_probe(name, getattr(container, name), f"{path}.{name}", errors)
 
 
-def _validate_restarts(container: core.Container, path: str, errors: Faults) -> None:
+def _validate_restarts(container: core.Container, path: str, errors: FieldErrors) -> None:
     """Check the container's own restart policy and its rules, which depend on exit codes."""
     rules = container.restartPolicyRules
     if not container.HasField("restartPolicy"):
@@ -188,12 +188,12 @@ def _validate_restarts(container: core.Container, path: str, errors: Faults) -> 
 # -- ports -------------------------------------------------------------------------------------------------------
 
 
-def _validate_ports(ports: Sequence[core.ContainerPort], path: str, errors: Faults) -> None:
+def _validate_ports(ports: Sequence[core.ContainerPort], path: str, errors: FieldErrors) -> None:
     seen: set[str] = set()
     for index, port in enumerate(ports):
         at = f"{path}[{index}]"
         problems = names.port_name(port.name) if port.name else []
-        errors.each_invalid(f"{at}.name", port.name, problems)
+        errors.invalid_for_each(f"{at}.name", port.name, problems)
         if port.name and not problems:
             if port.name in seen:
                 errors.duplicate(f"{at}.name", port.name)
@@ -201,13 +201,13 @@ def _validate_ports(ports: Sequence[core.ContainerPort], path: str, errors: Faul
         if not port.containerPort:
             errors.required(f"{at}.containerPort")
         else:
-            errors.each_invalid(f"{at}.containerPort", port.containerPort, names.port(port.containerPort))
+            errors.invalid_for_each(f"{at}.containerPort", port.containerPort, names.port(port.containerPort))
         if port.hostPort:
-            errors.each_invalid(f"{at}.hostPort", port.hostPort, names.port(port.hostPort))
+            errors.invalid_for_each(f"{at}.hostPort", port.hostPort, names.port(port.hostPort))
         errors.one_of(f"{at}.protocol", port.protocol, names.PROTOCOLS)
 
 
-def _validate_host_ports(containers: Sequence[core.Container], path: str, errors: Faults) -> None:
+def _validate_host_ports(containers: Sequence[core.Container], path: str, errors: FieldErrors) -> None:
     """A host port can be used by only one container."""
     seen = set()
     for number, container in enumerate(containers):
@@ -218,7 +218,7 @@ def _validate_host_ports(containers: Sequence[core.Container], path: str, errors
             seen.add(claim)
 
 
-def validate_network(spec: core.PodSpec, path: str, errors: Faults, is_pod: bool) -> None:
+def validate_network(spec: core.PodSpec, path: str, errors: FieldErrors, is_pod: bool) -> None:
     """With ``hostNetwork``, the host port must equal the container port."""
     for number, container in enumerate(spec.containers if spec.hostNetwork else ()):
         for index, port in enumerate(container.ports):
@@ -230,29 +230,29 @@ def validate_network(spec: core.PodSpec, path: str, errors: Faults, is_pod: bool
 # -- environment -------------------------------------------------------------------------------------------------
 
 
-def _validate_env(container: core.Container, path: str, errors: Faults) -> None:
+def _validate_env(container: core.Container, path: str, errors: FieldErrors) -> None:
     for index, variable in enumerate(container.env):
         at = f"{path}.env[{index}]"
         if not variable.name:
             errors.required(f"{at}.name")
         else:
-            errors.each_invalid(f"{at}.name", variable.name, names.env_name(variable.name))
+            errors.invalid_for_each(f"{at}.name", variable.name, names.env_name(variable.name))
         if variable.HasField("valueFrom"):
             validate_value_from(variable, at, errors)
     for index, source in enumerate(container.envFrom):
         _validate_env_from(source, f"{path}.envFrom", index, errors)
 
 
-def _validate_env_from(source: core.EnvFromSource, path: str, index: int, errors: Faults) -> None:
+def _validate_env_from(source: core.EnvFromSource, path: str, index: int, errors: FieldErrors) -> None:
     if source.prefix:
-        errors.each_invalid(f"{path}[{index}].prefix", source.prefix, names.env_name(source.prefix))
+        errors.invalid_for_each(f"{path}[{index}].prefix", source.prefix, names.env_name(source.prefix))
     present = [name for name in ("configMapRef", "secretRef") if source.HasField(name)]
     for kind in present:
         at, name = f"{path}[{index}].{kind}.name", getattr(source, kind).localObjectReference.name
         if not name:
             errors.required(at)
         else:
-            errors.each_invalid(at, name, names.dns_subdomain(name))
+            errors.invalid_for_each(at, name, names.dns_subdomain(name))
     if not present:
         errors.invalid(path, "", "must specify one of: `configMapRef` or `secretRef`")
     elif len(present) > 1:

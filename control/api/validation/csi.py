@@ -4,7 +4,7 @@ from collections.abc import Mapping
 
 from control.api import meta, quantity
 from control.api.validation import names
-from control.api.validation.faults import Faults
+from control.api.validation.faults import FieldErrors
 from control.api.validation.objectmeta import validate_selector
 from protos.k8s import storage_v1_pb2 as storage
 
@@ -16,7 +16,7 @@ PARAMETERS_MAX, PARAMETERS_BYTES_MAX, MESSAGE_BYTES_MAX = 512, 256 << 10, 1024
 ONE_SOURCE = "must specify exactly one of inlineVolumeSpec and persistentVolumeName"
 
 
-def validate_driver(driver: storage.CSIDriver, errors: Faults) -> None:
+def validate_driver(driver: storage.CSIDriver, errors: FieldErrors) -> None:
     """Check the fsGroup policy, the lifecycle modes and the token requests."""
     spec = driver.spec
     errors.one_of("spec.fsGroupPolicy", spec.fsGroupPolicy, GROUP_POLICIES, required=False)
@@ -33,14 +33,14 @@ def validate_driver(driver: storage.CSIDriver, errors: Faults) -> None:
             errors.invalid(f"{path}.expirationSeconds", request.expirationSeconds, message)
 
 
-def validate_driver_update(new: storage.CSIDriver, old: storage.CSIDriver, errors: Faults) -> None:
+def validate_driver_update(new: storage.CSIDriver, old: storage.CSIDriver, errors: FieldErrors) -> None:
     """These fields are immutable, because existing volumes rely on them."""
     errors.immutable("spec.attachRequired", new.spec.attachRequired, old.spec.attachRequired)
     modes = [*new.spec.volumeLifecycleModes]
     errors.immutable("spec.volumeLifecycleModes", modes, [*old.spec.volumeLifecycleModes])
 
 
-def validate_node(node: storage.CSINode, errors: Faults) -> None:
+def validate_node(node: storage.CSINode, errors: FieldErrors) -> None:
     """Check the drivers of a node, each of which has one entry."""
     seen: set[str] = set()
     for index, driver in enumerate(node.spec.drivers):
@@ -56,7 +56,7 @@ def validate_node(node: storage.CSINode, errors: Faults) -> None:
             errors.unique_name(f"{path}.topologyKeys", key, names.qualified, keys)
 
 
-def validate_node_update(new: storage.CSINode, old: storage.CSINode, errors: Faults) -> None:
+def validate_node_update(new: storage.CSINode, old: storage.CSINode, errors: FieldErrors) -> None:
     """Drivers can be added and removed, but only ``allocatable`` can change in an existing entry."""
     before = {driver.name: driver for driver in old.spec.drivers}
     for index, driver in enumerate(new.spec.drivers):
@@ -68,50 +68,56 @@ def validate_node_update(new: storage.CSINode, old: storage.CSINode, errors: Fau
             errors.immutable(f"spec.drivers[{index}]", driver, allowed)
 
 
-def validate_capacity(capacity: storage.CSIStorageCapacity, errors: Faults) -> None:
+def validate_capacity(capacity: storage.CSIStorageCapacity, errors: FieldErrors) -> None:
     """Check the selector of nodes, the class, and the sizes."""
     validate_selector(capacity.nodeTopology, "nodeTopology", errors)
-    errors.each_invalid("storageClassName", capacity.storageClassName, names.dns_subdomain(capacity.storageClassName))
+    errors.invalid_for_each(
+        "storageClassName", capacity.storageClassName, names.dns_subdomain(capacity.storageClassName)
+    )
     for name in ("capacity", "maximumVolumeSize"):
         if capacity.HasField(name) and quantity.parse(getattr(capacity, name).string or "0") < 0:
             errors.invalid(name, getattr(capacity, name).string, "must be greater than or equal to 0")
 
 
-def validate_capacity_update(new: storage.CSIStorageCapacity, old: storage.CSIStorageCapacity, errors: Faults) -> None:
+def validate_capacity_update(
+    new: storage.CSIStorageCapacity, old: storage.CSIStorageCapacity, errors: FieldErrors
+) -> None:
     """``nodeTopology`` and ``storageClassName`` are immutable."""
     for name in ("nodeTopology", "storageClassName"):
         errors.immutable(name, getattr(new, name), getattr(old, name))
 
 
-def validate_attachment(attachment: storage.VolumeAttachment, errors: Faults) -> None:
+def validate_attachment(attachment: storage.VolumeAttachment, errors: FieldErrors) -> None:
     """Check the driver, the volume and the node, and the size of what the driver reports."""
     spec, source = attachment.spec, attachment.spec.source
-    errors.each_invalid("spec.attacher", spec.attacher, names.dns_subdomain(spec.attacher))
+    errors.invalid_for_each("spec.attacher", spec.attacher, names.dns_subdomain(spec.attacher))
     if source.HasField("persistentVolumeName") and source.HasField("inlineVolumeSpec"):
         errors.forbidden("spec.source", ONE_SOURCE)
     elif source.HasField("persistentVolumeName"):
         name = source.persistentVolumeName
-        errors.each_invalid("spec.source.persistentVolumeName", name, names.dns_subdomain(name))
+        errors.invalid_for_each("spec.source.persistentVolumeName", name, names.dns_subdomain(name))
     elif not source.HasField("inlineVolumeSpec"):
         errors.required("spec.source", ONE_SOURCE)
-    errors.each_invalid("spec.nodeName", spec.nodeName, names.dns_subdomain(spec.nodeName))
+    errors.invalid_for_each("spec.nodeName", spec.nodeName, names.dns_subdomain(spec.nodeName))
     _validate_size(attachment.status.attachmentMetadata, "status.attachmentMetadata", errors)
     for name in ("attachError", "detachError"):
         if len(getattr(attachment.status, name).message.encode()) > MESSAGE_BYTES_MAX:
             errors.too_long(f"status.{name}.message", MESSAGE_BYTES_MAX)
 
 
-def validate_attachment_update(new: storage.VolumeAttachment, old: storage.VolumeAttachment, errors: Faults) -> None:
+def validate_attachment_update(
+    new: storage.VolumeAttachment, old: storage.VolumeAttachment, errors: FieldErrors
+) -> None:
     """``spec`` is immutable, because the driver may already be acting on it."""
     errors.immutable("spec", new.spec, old.spec)
 
 
-def validate_attributes_class(class_: storage.VolumeAttributesClass, errors: Faults) -> None:
+def validate_attributes_class(class_: storage.VolumeAttributesClass, errors: FieldErrors) -> None:
     """Check the driver and the parameters. At least one parameter is required."""
     if not class_.driverName:
         errors.required("driverName")
     else:
-        errors.each_invalid("driverName", class_.driverName, names.qualified(class_.driverName.lower()))
+        errors.invalid_for_each("driverName", class_.driverName, names.qualified(class_.driverName.lower()))
     if not class_.parameters:
         errors.required("parameters", "must contain at least one key/value pair")
     if len(class_.parameters) > PARAMETERS_MAX:
@@ -120,7 +126,7 @@ def validate_attributes_class(class_: storage.VolumeAttributesClass, errors: Fau
 
 
 def validate_attributes_class_update(
-    new: storage.VolumeAttributesClass, old: storage.VolumeAttributesClass, errors: Faults
+    new: storage.VolumeAttributesClass, old: storage.VolumeAttributesClass, errors: FieldErrors
 ) -> None:
     """The driver and the parameters are immutable, because claims rely on them."""
     for name in ("driverName", "parameters"):
@@ -128,6 +134,6 @@ def validate_attributes_class_update(
             errors.forbidden(name, f"updates to {name} are forbidden.")
 
 
-def _validate_size(values: Mapping[str, str], path: str, errors: Faults) -> None:
+def _validate_size(values: Mapping[str, str], path: str, errors: FieldErrors) -> None:
     if sum(len(key.encode()) + len(value.encode()) for key, value in values.items()) > PARAMETERS_BYTES_MAX:
         errors.too_long(path, PARAMETERS_BYTES_MAX)

@@ -11,11 +11,11 @@ from control.api import patterns
 from control.api.custom.correlation import ABSENT, LIST_KEYS, LIST_TYPE, is_unchanged, old_items, old_member
 from control.api.custom.pruning import INT_OR_STRING
 from control.api.scalars import JSON, canonical
-from control.api.validation.faults import Faults
+from control.api.validation.faults import FieldErrors
 from control.api.validation.formats import has_format
 
 
-def check(value: JSON, schema: dict[str, Any], path: str, errors: Faults, old: JSON = ABSENT) -> None:
+def check(value: JSON, schema: dict[str, Any], path: str, errors: FieldErrors, old: JSON = ABSENT) -> None:
     """Report everything in ``value`` that ``schema`` does not allow, except the parts that are the same in ``old``."""
     if is_unchanged(value, old, schema) or not _check_type(value, schema, path, errors) or value is None:
         return
@@ -48,7 +48,7 @@ def _type_of(value: JSON) -> str:
     return names[type(value)]
 
 
-def _check_type(value: JSON, schema: dict[str, Any], path: str, errors: Faults) -> bool:
+def _check_type(value: JSON, schema: dict[str, Any], path: str, errors: FieldErrors) -> bool:
     expected = ["integer", "string"] if schema.get(INT_OR_STRING) else [schema["type"]] if schema.get("type") else []
     actual = _type_of(value)
     is_valid = not expected or actual in expected or (actual == "integer" and "number" in expected)
@@ -59,7 +59,7 @@ def _check_type(value: JSON, schema: dict[str, Any], path: str, errors: Faults) 
     return True
 
 
-def _check_string(value: str, schema: dict[str, Any], path: str, errors: Faults) -> None:
+def _check_string(value: str, schema: dict[str, Any], path: str, errors: FieldErrors) -> None:
     if len(value) > schema.get("maxLength", len(value)):
         errors.too_long(path, schema["maxLength"])
     elif len(value) < schema.get("minLength", 0):
@@ -70,19 +70,19 @@ def _check_string(value: str, schema: dict[str, Any], path: str, errors: Faults)
         errors.invalid_type(path, value, f"{path} in body must be of type {format_}: {json.dumps(value)}")
 
 
-def _check_pattern(value: str, pattern: str, path: str, errors: Faults) -> None:
+def _check_pattern(value: str, pattern: str, path: str, errors: FieldErrors) -> None:
     try:
         compiled = patterns.regex(pattern)
     except patterns.PatternError:
         return  # an earlier release stored it; the response has a warning (``Custom.unenforced``)
     try:
-        if not patterns.is_found(compiled, value):
+        if not patterns.has_match(compiled, value):
             errors.invalid(path, value, f"{path} in body should match '{pattern}'")
     except patterns.PatternError as err:
         errors.invalid(path, None, f"{path} in body cannot be matched: {err}")
 
 
-def _check_number(value: float, schema: dict[str, Any], path: str, errors: Faults) -> None:
+def _check_number(value: float, schema: dict[str, Any], path: str, errors: FieldErrors) -> None:
     limits = (
         ("maximum", "exclusiveMaximum", "less than", lambda limit: value > limit),
         ("minimum", "exclusiveMinimum", "greater than", lambda limit: value < limit),
@@ -101,7 +101,7 @@ def _plain(number: float) -> float:
     return int(number) if number == int(number) else number
 
 
-def _check_object(value: dict[str, JSON], schema: dict[str, Any], path: str, errors: Faults, old: JSON) -> None:
+def _check_object(value: dict[str, JSON], schema: dict[str, Any], path: str, errors: FieldErrors, old: JSON) -> None:
     if len(value) < schema.get("minProperties", 0):
         message = f"{path} in body should have at least {schema['minProperties']} properties"
         errors.invalid(path, len(value), message)
@@ -123,7 +123,7 @@ def _join(path: str, key: str) -> str:
     return f"{path}.{key}" if path else key
 
 
-def _check_list(value: list[JSON], schema: dict[str, Any], path: str, errors: Faults, old: JSON) -> None:
+def _check_list(value: list[JSON], schema: dict[str, Any], path: str, errors: FieldErrors, old: JSON) -> None:
     if len(value) < schema.get("minItems", 0):
         errors.invalid(path, len(value), f"{path} in body should have at least {schema['minItems']} items")
     if len(value) > schema.get("maxItems", len(value)):
@@ -148,7 +148,7 @@ def _keys(value: list[JSON], schema: dict[str, Any]) -> Iterator[tuple[int, JSON
             yield index, {key: item[key] for key in keys if key in item}
 
 
-def _check_logic(value: JSON, schema: dict[str, Any], path: str, errors: Faults) -> None:
+def _check_logic(value: JSON, schema: dict[str, Any], path: str, errors: FieldErrors) -> None:
     """Check allOf, anyOf, oneOf and not."""
     for subschema in schema.get("allOf", ()):
         check(value, subschema, path, errors)
@@ -168,7 +168,7 @@ def _check_logic(value: JSON, schema: dict[str, Any], path: str, errors: Faults)
         errors.invalid(path, "", f'"{path}" must not validate the schema (not)')
 
 
-def _collect_errors(value: JSON, schema: dict[str, Any], path: str) -> Faults:
-    errors = Faults()
+def _collect_errors(value: JSON, schema: dict[str, Any], path: str) -> FieldErrors:
+    errors = FieldErrors()
     check(value, schema, path, errors)
     return errors

@@ -3,12 +3,12 @@
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from control.api.custom.conversion import REVIEWS
+from control.api.custom.conversion import REVIEW_VERSIONS
 from control.api.custom.definitions import has_rules
 from control.api.encode import encode
 from control.api.meta import condition_is, equal
 from control.api.validation import names
-from control.api.validation.faults import Faults
+from control.api.validation.faults import FieldErrors
 from control.api.validation.schemas import check_schema
 from protos.k8s import apiextensions_v1_pb2 as pb
 
@@ -24,13 +24,13 @@ NOT_APPROVED = (
     f'protected groups must have approval annotation "{APPROVED}", '
     "see https://github.com/kubernetes/enhancements/pull/1111"
 )
-NEEDED = (
+STORED_VERSION_MISSING = (
     "missing from spec.versions; {0} was previously a storage version, and must remain in spec.versions until a "
     "storage migration ensures no data remains persisted in {0} and removes {0} from status.storedVersions"
 )
 
 
-def validate_definition(definition: pb.CustomResourceDefinition, errors: Faults) -> None:
+def validate_definition(definition: pb.CustomResourceDefinition, errors: FieldErrors) -> None:
     """Check the names, scope, versions and conversion."""
     spec = definition.spec
     if definition.metadata.name != f"{spec.names.plural}.{spec.group}":
@@ -38,7 +38,7 @@ def validate_definition(definition: pb.CustomResourceDefinition, errors: Faults)
     if not spec.group:
         errors.required("spec.group")
     else:
-        errors.each_invalid("spec.group", spec.group, names.dns_subdomain(spec.group))
+        errors.invalid_for_each("spec.group", spec.group, names.dns_subdomain(spec.group))
         if "." not in spec.group:
             errors.invalid("spec.group", spec.group, "should be a domain with at least one dot")
     is_protected = f".{spec.group}".endswith(PROTECTED)
@@ -55,7 +55,7 @@ def validate_definition(definition: pb.CustomResourceDefinition, errors: Faults)
     _validate_conversion(spec.conversion, errors)
 
 
-def _validate_conversion(conversion: pb.CustomResourceConversion, errors: Faults) -> None:
+def _validate_conversion(conversion: pb.CustomResourceConversion, errors: FieldErrors) -> None:
     path, versions = "spec.conversion", conversion.webhook.conversionReviewVersions
     errors.one_of(f"{path}.strategy", conversion.strategy, ("None", "Webhook"))
     if conversion.strategy != "Webhook":
@@ -70,29 +70,29 @@ def _validate_conversion(conversion: pb.CustomResourceConversion, errors: Faults
         errors.required(f"{path}.webhookClientConfig", "required when strategy is set to Webhook")
     if not versions:
         errors.required(f"{path}.conversionReviewVersions")
-    elif not set(versions) & set(REVIEWS):
-        message = f"must include at least one of {', '.join(REVIEWS)}"
+    elif not set(versions) & set(REVIEW_VERSIONS):
+        message = f"must include at least one of {', '.join(REVIEW_VERSIONS)}"
         errors.invalid(f"{path}.conversionReviewVersions", list(versions), message)
 
 
-def _validate_names(crd_names: pb.CustomResourceDefinitionNames, errors: Faults) -> None:
+def _validate_names(crd_names: pb.CustomResourceDefinitionNames, errors: FieldErrors) -> None:
     for name in ("plural", "singular", "kind", "listKind"):
         value, path = getattr(crd_names, name), f"spec.names.{name}"
         if not value:
             errors.required(path)
         elif name in ("kind", "listKind"):
             mixed = "may have mixed case, but should otherwise match: "
-            errors.each_invalid(path, value, [mixed + problem for problem in names.dns_1035(value.lower())])
+            errors.invalid_for_each(path, value, [mixed + problem for problem in names.dns_1035(value.lower())])
         else:
-            errors.each_invalid(path, value, names.dns_1035(value))
+            errors.invalid_for_each(path, value, names.dns_1035(value))
     if crd_names.kind and crd_names.kind == crd_names.listKind:
         errors.invalid("spec.names.listKind", crd_names.listKind, "kind and listKind may not be the same")
     for name in ("shortNames", "categories"):
         for index, value in enumerate(getattr(crd_names, name)):
-            errors.each_invalid(f"spec.names.{name}[{index}]", value, names.dns_1035(value))
+            errors.invalid_for_each(f"spec.names.{name}[{index}]", value, names.dns_1035(value))
 
 
-def _validate_versions(definition: pb.CustomResourceDefinition, errors: Faults) -> None:
+def _validate_versions(definition: pb.CustomResourceDefinition, errors: FieldErrors) -> None:
     versions = definition.spec.versions
     version_names, path = [version.name for version in versions], "spec.versions"
     if len(set(version_names)) != len(version_names):
@@ -104,11 +104,11 @@ def _validate_versions(definition: pb.CustomResourceDefinition, errors: Faults) 
     _validate_parts(versions, errors)
     for index, name in enumerate(definition.status.storedVersions):
         if name not in version_names:
-            errors.invalid(f"status.storedVersions[{index}]", name, NEEDED.format(name))
+            errors.invalid(f"status.storedVersions[{index}]", name, STORED_VERSION_MISSING.format(name))
 
 
-def _validate_version(version: pb.CustomResourceDefinitionVersion, path: str, errors: Faults) -> None:
-    errors.each_invalid(f"{path}.name", version.name, names.dns_1035(version.name))
+def _validate_version(version: pb.CustomResourceDefinitionVersion, path: str, errors: FieldErrors) -> None:
+    errors.invalid_for_each(f"{path}.name", version.name, names.dns_1035(version.name))
     if version.HasField("deprecationWarning") and not version.deprecated:
         message = "can only be set for deprecated versions"
         errors.invalid(f"{path}.deprecationWarning", version.deprecationWarning, message)
@@ -116,7 +116,7 @@ def _validate_version(version: pb.CustomResourceDefinitionVersion, path: str, er
         errors.required(f"{path}.schema.openAPIV3Schema")
 
 
-def _validate_parts(versions: Sequence[pb.CustomResourceDefinitionVersion], errors: Faults) -> None:
+def _validate_parts(versions: Sequence[pb.CustomResourceDefinitionVersion], errors: FieldErrors) -> None:
     """Check the per-version settings. If all versions have the same value, errors name a field of the spec."""
     for name, (shared, validate) in PARTS.items():
         isolated = [type(version)(**{name: getattr(version, name)}) for version in versions]
@@ -125,7 +125,7 @@ def _validate_parts(versions: Sequence[pb.CustomResourceDefinitionVersion], erro
             validate(version, f"spec.{shared}" if are_equal else f"spec.versions[{index}].{name}", errors)
 
 
-def _validate_schema(version: pb.CustomResourceDefinitionVersion, path: str, errors: Faults) -> None:
+def _validate_schema(version: pb.CustomResourceDefinitionVersion, path: str, errors: FieldErrors) -> None:
     if not version.schema.HasField("openAPIV3Schema"):
         return
     schema, path, known = encode(version.schema.openAPIV3Schema), f"{path}.openAPIV3Schema", len(errors.causes)
@@ -136,17 +136,17 @@ def _validate_schema(version: pb.CustomResourceDefinitionVersion, path: str, err
         validate_rules(schema, path, errors)
 
 
-def _validate_subresources(version: pb.CustomResourceDefinitionVersion, path: str, errors: Faults) -> None:
+def _validate_subresources(version: pb.CustomResourceDefinitionVersion, path: str, errors: FieldErrors) -> None:
     if version.subresources.HasField("scale"):
         _validate_scale(version.subresources.scale, f"{path}.scale", errors)
 
 
-def _validate_columns(version: pb.CustomResourceDefinitionVersion, path: str, errors: Faults) -> None:
+def _validate_columns(version: pb.CustomResourceDefinitionVersion, path: str, errors: FieldErrors) -> None:
     for index, column in enumerate(version.additionalPrinterColumns):
         _validate_column(column, f"{path}[{index}]", errors)
 
 
-def _validate_selectable(version: pb.CustomResourceDefinitionVersion, path: str, errors: Faults) -> None:
+def _validate_selectable(version: pb.CustomResourceDefinitionVersion, path: str, errors: FieldErrors) -> None:
     for index, field in enumerate(version.selectableFields):
         at = f"{path}[{index}].jsonPath"
         if not _validate_path(field.jsonPath, at, errors):
@@ -163,7 +163,7 @@ def _validate_selectable(version: pb.CustomResourceDefinitionVersion, path: str,
             errors.invalid(at, field.jsonPath, NOT_SELECTABLE)
 
 
-PARTS: dict[str, tuple[str, Callable[[Any, str, Faults], None]]] = {
+PARTS: dict[str, tuple[str, Callable[[Any, str, FieldErrors], None]]] = {
     "schema": ("validation", _validate_schema),
     "subresources": ("subresources", _validate_subresources),
     "additionalPrinterColumns": ("additionalPrinterColumns", _validate_columns),
@@ -172,7 +172,7 @@ PARTS: dict[str, tuple[str, Callable[[Any, str, Faults], None]]] = {
 """The per-version settings, each with the spec field where Kubernetes keeps it if all versions have the same value."""
 
 
-def _validate_path(value: str, path: str, errors: Faults) -> bool:
+def _validate_path(value: str, path: str, errors: FieldErrors) -> bool:
     """Check a path such as ``.spec.replicas``. Returns whether it is valid."""
     if not value:
         errors.required(path)
@@ -181,7 +181,7 @@ def _validate_path(value: str, path: str, errors: Faults) -> bool:
     return value.startswith(".")
 
 
-def _validate_scale(scale: pb.CustomResourceSubresourceScale, path: str, errors: Faults) -> None:
+def _validate_scale(scale: pb.CustomResourceSubresourceScale, path: str, errors: FieldErrors) -> None:
     for name, part in (("specReplicasPath", ".spec"), ("statusReplicasPath", ".status")):
         value = getattr(scale, name)
         if _validate_path(value, f"{path}.{name}", errors) and not value.startswith(f"{part}."):
@@ -191,7 +191,7 @@ def _validate_scale(scale: pb.CustomResourceSubresourceScale, path: str, errors:
         errors.invalid(f"{path}.labelSelectorPath", scale.labelSelectorPath, message)
 
 
-def _validate_column(column: pb.CustomResourceColumnDefinition, path: str, errors: Faults) -> None:
+def _validate_column(column: pb.CustomResourceColumnDefinition, path: str, errors: FieldErrors) -> None:
     if not column.name:
         errors.required(f"{path}.name")
     types = f"must be one of {','.join(COLUMN_TYPES)}"
@@ -205,7 +205,7 @@ def _validate_column(column: pb.CustomResourceColumnDefinition, path: str, error
 
 
 def validate_definition_update(
-    new: pb.CustomResourceDefinition, old: pb.CustomResourceDefinition, errors: Faults
+    new: pb.CustomResourceDefinition, old: pb.CustomResourceDefinition, errors: FieldErrors
 ) -> None:
     """Group and plural cannot change, nor can scope and kind once the definition is established."""
     errors.immutable("spec.group", new.spec.group, old.spec.group)

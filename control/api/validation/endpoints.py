@@ -3,7 +3,7 @@
 from typing import Any
 
 from control.api.validation import names
-from control.api.validation.faults import Faults
+from control.api.validation.faults import FieldErrors
 from protos.k8s import core_v1_pb2 as core
 from protos.k8s import discovery_v1_pb2 as discovery
 
@@ -11,7 +11,7 @@ ADDRESS_TYPES = ("IPv4", "IPv6", "FQDN")
 ENDPOINTS_MAX, ADDRESSES_MAX, PORTS_MAX, HINTS_MAX = 1000, 100, 20000, 8
 
 
-def validate_endpoints(endpoints: core.Endpoints, errors: Faults) -> None:
+def validate_endpoints(endpoints: core.Endpoints, errors: FieldErrors) -> None:
     """Every subset must have addresses and valid ports."""
     for index, subset in enumerate(endpoints.subsets):
         path = f"subsets[{index}]"
@@ -23,33 +23,33 @@ def validate_endpoints(endpoints: core.Endpoints, errors: Faults) -> None:
         _validate_ports(subset.ports, f"{path}.ports", errors)
 
 
-def _validate_address(address: core.EndpointAddress, path: str, errors: Faults) -> None:
-    errors.each_invalid(f"{path}.ip", address.ip, names.ip(address.ip))
+def _validate_address(address: core.EndpointAddress, path: str, errors: FieldErrors) -> None:
+    errors.invalid_for_each(f"{path}.ip", address.ip, names.ip(address.ip))
     if address.hostname:
-        errors.each_invalid(f"{path}.hostname", address.hostname, names.dns_label(address.hostname))
+        errors.invalid_for_each(f"{path}.hostname", address.hostname, names.dns_label(address.hostname))
     if address.HasField("nodeName"):
-        errors.each_invalid(f"{path}.nodeName", address.nodeName, names.dns_subdomain(address.nodeName))
-    errors.each_invalid(f"{path}.ip", address.ip, names.endpoint_ip(address.ip))
+        errors.invalid_for_each(f"{path}.nodeName", address.nodeName, names.dns_subdomain(address.nodeName))
+    errors.invalid_for_each(f"{path}.ip", address.ip, names.endpoint_ip(address.ip))
 
 
-def _validate_ports(ports: Any, path: str, errors: Faults) -> None:
+def _validate_ports(ports: Any, path: str, errors: FieldErrors) -> None:
     for index, port in enumerate(ports):
         at = f"{path}[{index}]"
         if port.name:
-            errors.each_invalid(f"{at}.name", port.name, names.dns_label(port.name))
+            errors.invalid_for_each(f"{at}.name", port.name, names.dns_label(port.name))
         elif len(ports) > 1:
             errors.required(f"{at}.name")
-        errors.each_invalid(f"{at}.port", port.port, names.port(port.port))
+        errors.invalid_for_each(f"{at}.port", port.port, names.port(port.port))
         errors.one_of(f"{at}.protocol", port.protocol, names.PROTOCOLS)
         _validate_protocol(port, at, errors)
 
 
-def _validate_protocol(port: Any, path: str, errors: Faults) -> None:
+def _validate_protocol(port: Any, path: str, errors: FieldErrors) -> None:
     if port.HasField("appProtocol"):
-        errors.each_invalid(f"{path}.appProtocol", port.appProtocol, names.qualified(port.appProtocol))
+        errors.invalid_for_each(f"{path}.appProtocol", port.appProtocol, names.qualified(port.appProtocol))
 
 
-def validate_endpoint_slice(obj: discovery.EndpointSlice, errors: Faults) -> None:
+def validate_endpoint_slice(obj: discovery.EndpointSlice, errors: FieldErrors) -> None:
     """Check the address type, the ports, whose names must differ, and the addresses, which must be of this type."""
     errors.one_of("addressType", obj.addressType, ADDRESS_TYPES)
     _validate_slice_ports(obj, errors)
@@ -60,7 +60,7 @@ def validate_endpoint_slice(obj: discovery.EndpointSlice, errors: Faults) -> Non
         _validate_endpoint(endpoint, obj.addressType, f"endpoints[{index}]", errors)
 
 
-def _validate_endpoint(endpoint: discovery.Endpoint, type_: str, path: str, errors: Faults) -> None:
+def _validate_endpoint(endpoint: discovery.Endpoint, type_: str, path: str, errors: FieldErrors) -> None:
     at = f"{path}.addresses"
     if not endpoint.addresses:
         errors.required(at, "must contain at least 1 address")
@@ -69,9 +69,9 @@ def _validate_endpoint(endpoint: discovery.Endpoint, type_: str, path: str, erro
     for index, address in enumerate(endpoint.addresses):
         _validate_slice_address(type_, address, at, index, errors)
     if endpoint.HasField("nodeName"):
-        errors.each_invalid(f"{path}.nodeName", endpoint.nodeName, names.dns_subdomain(endpoint.nodeName))
+        errors.invalid_for_each(f"{path}.nodeName", endpoint.nodeName, names.dns_subdomain(endpoint.nodeName))
     if endpoint.HasField("hostname"):
-        errors.each_invalid(f"{path}.hostname", endpoint.hostname, names.dns_label(endpoint.hostname))
+        errors.invalid_for_each(f"{path}.hostname", endpoint.hostname, names.dns_label(endpoint.hostname))
     for field, rule in (("forZones", names.label_value), ("forNodes", names.dns_subdomain)):
         hints = getattr(endpoint.hints, field)
         if len(hints) > HINTS_MAX:
@@ -79,22 +79,22 @@ def _validate_endpoint(endpoint: discovery.Endpoint, type_: str, path: str, erro
         for index, hint in enumerate(hints):
             if hint.name in [other.name for other in hints[:index]]:
                 errors.duplicate(f"{path}.hints.{field}[{index}].name", hint.name)
-            errors.each_invalid(f"{path}.hints.{field}[{index}].name", hint.name, rule(hint.name))
+            errors.invalid_for_each(f"{path}.hints.{field}[{index}].name", hint.name, rule(hint.name))
 
 
-def _validate_slice_address(type_: str, text: str, path: str, index: int, errors: Faults) -> None:
-    at, address = f"{path}[{index}]", names.address_of(text)
+def _validate_slice_address(type_: str, text: str, path: str, index: int, errors: FieldErrors) -> None:
+    at, address = f"{path}[{index}]", names.parse_address(text)
     if type_ == "FQDN":
         _validate_domain(text, at, errors)
     elif type_ in ADDRESS_TYPES:
-        errors.each_invalid(at, text, names.ip(text) if type_ == "IPv4" else names.canonical_ip(text))
+        errors.invalid_for_each(at, text, names.ip(text) if type_ == "IPv4" else names.canonical_ip(text))
         if address is not None:
             if f"IPv{address.version}" != type_:
                 errors.invalid(path, text, f"must be an {type_} address")
-            errors.each_invalid(at, text, names.endpoint_ip(text))
+            errors.invalid_for_each(at, text, names.endpoint_ip(text))
 
 
-def _validate_domain(text: str, path: str, errors: Faults) -> None:
+def _validate_domain(text: str, path: str, errors: FieldErrors) -> None:
     name = text.removesuffix(".")
     problems = names.dns_subdomain(name)
     if not text:
@@ -105,7 +105,7 @@ def _validate_domain(text: str, path: str, errors: Faults) -> None:
         errors.invalid(path, name, "should be a domain with at least two segments separated by dots")
 
 
-def _validate_slice_ports(obj: discovery.EndpointSlice, errors: Faults) -> None:
+def _validate_slice_ports(obj: discovery.EndpointSlice, errors: FieldErrors) -> None:
     if len(obj.ports) > PORTS_MAX:
         errors.too_many("ports", len(obj.ports), PORTS_MAX)
         return
@@ -113,7 +113,7 @@ def _validate_slice_ports(obj: discovery.EndpointSlice, errors: Faults) -> None:
     for index, port in enumerate(obj.ports):
         path = f"ports[{index}]"
         if port.name:
-            errors.each_invalid(f"{path}.name", port.name, names.dns_label(port.name))
+            errors.invalid_for_each(f"{path}.name", port.name, names.dns_label(port.name))
         if port.name in seen:
             errors.duplicate(f"{path}.name", port.name)
         seen.add(port.name)
@@ -122,6 +122,8 @@ def _validate_slice_ports(obj: discovery.EndpointSlice, errors: Faults) -> None:
         _validate_protocol(port, path, errors)
 
 
-def validate_endpoint_slice_update(new: discovery.EndpointSlice, old: discovery.EndpointSlice, errors: Faults) -> None:
+def validate_endpoint_slice_update(
+    new: discovery.EndpointSlice, old: discovery.EndpointSlice, errors: FieldErrors
+) -> None:
     """The address type cannot change."""
     errors.immutable("addressType", new.addressType, old.addressType)

@@ -21,23 +21,23 @@ CAUSES_MAX, TEXT_MAX = 200, 8192
 """The maximum number of errors for one object, and of characters in an error's path, message and detail."""
 
 
-class Shown(str):
+class Verbatim(str):
     """A string that an error shows verbatim, without quotes."""
 
 
-NULL = Shown("null")
+NULL = Verbatim("null")
 
 
-class Faults:
+class FieldErrors:
     """Collects validation errors in ``causes``. Each method adds one type of error."""
 
     def __init__(self) -> None:
         self.causes: list[Cause] = []
 
     @cached_property
-    def tolerated(self) -> "Faults":
+    def tolerated(self) -> "FieldErrors":
         """Collects the errors that do not reject the object. Clients receive them as warnings."""
-        return Faults()
+        return FieldErrors()
 
     def required(self, path: str, detail: str = "") -> None:
         """A required value is missing."""
@@ -46,25 +46,30 @@ class Faults:
     def invalid(self, path: str, value: Any, detail: str) -> None:
         """The value violates a rule. Pass None for a value that the error should not show."""
         self._add(
-            "FieldValueInvalid", path, "Invalid value" if value is None else f"Invalid value: {shown(value)}", detail
+            "FieldValueInvalid",
+            path,
+            "Invalid value" if value is None else f"Invalid value: {format_value(value)}",
+            detail,
         )
 
     def invalid_type(self, path: str, value: Any, detail: str) -> None:
         """The value has the wrong type."""
-        self._add("FieldValueTypeInvalid", path, f"Invalid value: {shown(value)}", detail)
+        self._add("FieldValueTypeInvalid", path, f"Invalid value: {format_value(value)}", detail)
 
     def not_supported(self, path: str, value: Any, supported: Iterable[str], in_order: bool = False) -> None:
         """The value is not one of ``supported``."""
-        known = ", ".join(map(quoted, supported if in_order else sorted(supported)))
-        self._add("FieldValueNotSupported", path, f"Unsupported value: {shown(value)}", f"supported values: {known}")
+        known = ", ".join(map(go_quote, supported if in_order else sorted(supported)))
+        self._add(
+            "FieldValueNotSupported", path, f"Unsupported value: {format_value(value)}", f"supported values: {known}"
+        )
 
     def not_found(self, path: str, value: Any, detail: str = "") -> None:
         """The value refers to a name that does not exist."""
-        self._add("FieldValueNotFound", path, f"Not found: {shown(value)}", detail)
+        self._add("FieldValueNotFound", path, f"Not found: {format_value(value)}", detail)
 
     def duplicate(self, path: str, value: Any, detail: str = "") -> None:
         """The value must be unique, but occurs twice."""
-        self._add("FieldValueDuplicate", path, f"Duplicate value: {shown(value)}", detail)
+        self._add("FieldValueDuplicate", path, f"Duplicate value: {format_value(value)}", detail)
 
     def forbidden(self, path: str, detail: str) -> None:
         """The field may not be set, or not be changed, here."""
@@ -80,7 +85,7 @@ class Faults:
             "FieldValueTooMany", path, f"Too many: {count}", f"must have at most {limit} item{'s' * (limit != 1)}"
         )
 
-    def each_invalid(self, path: str, value: Any, details: Iterable[str]) -> None:
+    def invalid_for_each(self, path: str, value: Any, details: Iterable[str]) -> None:
         """Add one Invalid error per detail."""
         for detail in details:
             self.invalid(path, value, detail)
@@ -100,7 +105,7 @@ class Faults:
         if not name:
             self.required(path)
             return
-        self.each_invalid(path, name, rule(name))
+        self.invalid_for_each(path, name, rule(name))
         if name in seen:
             self.duplicate(path, name)
         seen.add(name)
@@ -110,7 +115,7 @@ class Faults:
         if new != old and not (isinstance(new, Message) and isinstance(old, Message) and equal(new, old)):
             self.invalid(path, new, detail)
 
-    def fixed(self, name: str, new: Any, old: Any, parent: str = "spec", detail: str = IMMUTABLE) -> None:
+    def immutable_field(self, name: str, new: Any, old: Any, parent: str = "spec", detail: str = IMMUTABLE) -> None:
         """Invalid when the field ``name`` of the message ``new`` differs from that of ``old``. Absent is null."""
         after, before = (
             getattr(message, name) if not _has_presence(message, name) or message.HasField(name) else NULL
@@ -137,12 +142,12 @@ def _has_presence(message: Message, name: str) -> bool:
     return bool(message.DESCRIPTOR.fields_by_name[name].has_presence)
 
 
-def shown(value: Any) -> str:
+def format_value(value: Any) -> str:
     """Format a value as Kubernetes' errors do: strings in quotes, lists and objects as JSON."""
-    if isinstance(value, Shown):
+    if isinstance(value, Verbatim):
         return value
     if isinstance(value, str):
-        return quoted(value)
+        return go_quote(value)
     data = encode(value) if isinstance(value, Message) else value
     if not isinstance(data, dict | list | int | float | str):
         data = [encode(item) if isinstance(item, Message) else item for item in data]
@@ -150,7 +155,7 @@ def shown(value: Any) -> str:
     return text.replace("&", r"\u0026").replace("<", r"\u003c").replace(">", r"\u003e")
 
 
-def quoted(text: str) -> str:
+def go_quote(text: str) -> str:
     """``text`` in double quotes, with Go's escapes."""
     return f'"{"".join(map(_escape, text))}"' if not text.isprintable() or '"' in text or "\\" in text else f'"{text}"'
 

@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 
 from control.api.validation import names
-from control.api.validation.faults import Faults
+from control.api.validation.faults import FieldErrors
 from protos.k8s import flowcontrol_v1_pb2 as flowcontrol
 
 EXEMPT = "exempt"
@@ -12,7 +12,7 @@ QUEUES_MAX = 10_000_000
 SUBJECTS = {"User": "user", "Group": "group", "ServiceAccount": "serviceAccount"}
 
 
-def validate_flow_schema(schema: flowcontrol.FlowSchema, errors: Faults) -> None:
+def validate_flow_schema(schema: flowcontrol.FlowSchema, errors: FieldErrors) -> None:
     """Check the precedence, the priority level, and the rules."""
     spec = schema.spec
     if not 1 <= spec.matchingPrecedence <= PRECEDENCE_MAX:
@@ -25,12 +25,12 @@ def validate_flow_schema(schema: flowcontrol.FlowSchema, errors: Faults) -> None
     if not level:
         errors.required("spec.priorityLevelConfiguration.name", "must reference a priority level")
     else:
-        errors.each_invalid("spec.priorityLevelConfiguration.name", level, names.dns_subdomain(level))
+        errors.invalid_for_each("spec.priorityLevelConfiguration.name", level, names.dns_subdomain(level))
     for index, rule in enumerate(spec.rules):
         _validate_rule(rule, f"spec.rules[{index}]", errors)
 
 
-def _validate_rule(rule: flowcontrol.PolicyRulesWithSubjects, path: str, errors: Faults) -> None:
+def _validate_rule(rule: flowcontrol.PolicyRulesWithSubjects, path: str, errors: FieldErrors) -> None:
     if not rule.subjects:
         errors.required(f"{path}.subjects", "subjects must contain at least one value")
     for index, subject in enumerate(rule.subjects):
@@ -54,7 +54,7 @@ def _validate_rule(rule: flowcontrol.PolicyRulesWithSubjects, path: str, errors:
                 errors.invalid(f"{at}.nonResourceURLs[{number}]", url, "must start with '/'")
 
 
-def _validate_subject(subject: flowcontrol.Subject, path: str, errors: Faults) -> None:
+def _validate_subject(subject: flowcontrol.Subject, path: str, errors: FieldErrors) -> None:
     errors.one_of(f"{path}.kind", subject.kind, tuple(SUBJECTS))
     for kind, name in SUBJECTS.items():
         if subject.HasField(name) and kind != subject.kind:
@@ -65,7 +65,7 @@ def _validate_subject(subject: flowcontrol.Subject, path: str, errors: Faults) -
         errors.required(f"{path}.serviceAccount.namespace")
 
 
-def _validate_list(values: Sequence[str], path: str, errors: Faults) -> None:
+def _validate_list(values: Sequence[str], path: str, errors: FieldErrors) -> None:
     """At least one value is required. ``*`` matches everything, so it must be the only value."""
     if not values:
         errors.required(path, "must contain at least one value")
@@ -73,7 +73,7 @@ def _validate_list(values: Sequence[str], path: str, errors: Faults) -> None:
         errors.invalid(path, [*values], "if '*' is present, must not specify other values")
 
 
-def validate_priority_level(level: flowcontrol.PriorityLevelConfiguration, errors: Faults) -> None:
+def validate_priority_level(level: flowcontrol.PriorityLevelConfiguration, errors: FieldErrors) -> None:
     """Check the share of the server's capacity, and what happens to requests beyond it."""
     spec, is_exempt = level.spec, level.metadata.name == EXEMPT
     errors.one_of("spec.type", spec.type, ("Exempt", "Limited"))
@@ -94,7 +94,7 @@ def validate_priority_level(level: flowcontrol.PriorityLevelConfiguration, error
         _validate_response(spec.limited.limitResponse, "spec.limited.limitResponse", errors)
 
 
-def _validate_response(response: flowcontrol.LimitResponse, path: str, errors: Faults) -> None:
+def _validate_response(response: flowcontrol.LimitResponse, path: str, errors: FieldErrors) -> None:
     errors.one_of(f"{path}.type", response.type, ("Queue", "Reject"))
     if response.type == "Reject" and response.HasField("queuing"):
         errors.forbidden(f"{path}.queuing", "must be nil if limited.limitResponse.type is not Queue")

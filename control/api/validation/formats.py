@@ -34,7 +34,7 @@ def _parses(parse: Callable[[str], object]) -> Callable[[str], bool]:
 
 
 def _matches(pattern: str) -> Callable[[str], bool]:
-    return lambda text: patterns.is_found(patterns.regex(f"^(?:{pattern})$"), text)
+    return lambda text: patterns.has_match(patterns.regex(f"^(?:{pattern})$"), text)
 
 
 def _uri(text: str) -> None:

@@ -7,7 +7,7 @@ from google.protobuf.message import Message
 
 from control.api.encode import encode
 from control.api.fields import Field, fields_of
-from control.api.validation.faults import Shown
+from control.api.validation.faults import Verbatim
 
 NAMES = {
     "apiGroup": "APIGroup",
@@ -23,9 +23,9 @@ TAGGED = "k8s.io.apimachinery."
 """The package whose types have JSON tags, and so keep their usual JSON form."""
 
 
-def go_form(message: Message) -> Shown:
+def go_json(message: Message) -> Verbatim:
     """``{"Type":"Recreate","RollingUpdate":null}``."""
-    return Shown(json.dumps(_form(message), ensure_ascii=False, separators=(",", ":")))
+    return Verbatim(json.dumps(_form(message), ensure_ascii=False, separators=(",", ":")))
 
 
 def _form(message: Any) -> Any:

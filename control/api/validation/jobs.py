@@ -6,8 +6,8 @@ from typing import Any
 from control.api import cron, indexes, selectors
 from control.api.meta import copy_of, equal
 from control.api.validation import names
-from control.api.validation.faults import NULL, Faults, quoted
-from control.api.validation.goform import go_form
+from control.api.validation.faults import NULL, FieldErrors, go_quote
+from control.api.validation.goform import go_json
 from control.api.validation.objectmeta import validate_domain_path, validate_selector
 from control.api.validation.pod import validate_template
 from protos.k8s import batch_v1_pb2 as batch
@@ -32,12 +32,12 @@ ACTIONS = ("Count", "FailIndex", "FailJob", "Ignore")
 MODES = ("NonIndexed", "Indexed")
 CONCURRENCY = ("Allow", "Forbid", "Replace")
 
-FIXED = ("completionMode", "podFailurePolicy", "backoffLimitPerIndex", "managedBy", "successPolicy")
+IMMUTABLE_FIELDS = ("completionMode", "podFailurePolicy", "backoffLimitPerIndex", "managedBy", "successPolicy")
 SCHEDULING = ("nodeSelector", "affinity", "tolerations", "schedulingGates")
 """Fields of the pods' spec that may change before a suspended job starts, besides the resources of containers."""
 
 
-def validate_job(job: batch.Job, errors: Faults) -> None:
+def validate_job(job: batch.Job, errors: FieldErrors) -> None:
     """Check the pod labels, the spec and the selector, and that the job's name yields valid pod hostnames."""
     spec = job.spec
     if not spec.manualSelector:
@@ -54,7 +54,7 @@ def validate_job(job: batch.Job, errors: Faults) -> None:
             errors.invalid("metadata.name", job.metadata.name, message)
 
 
-def _validate_pod_labels(job: batch.Job, errors: Faults) -> None:
+def _validate_pod_labels(job: batch.Job, errors: FieldErrors) -> None:
     """The labels by which the job selects its pods must have the values that the server generates."""
     labels = job.spec.template.metadata.labels
     for prefix in ("", "batch.kubernetes.io/"):
@@ -64,7 +64,7 @@ def _validate_pod_labels(job: batch.Job, errors: Faults) -> None:
                 errors.invalid(path, dict(sorted(labels.items())), f"must be '{value}'")
 
 
-def _validate_match(spec: batch.JobSpec, errors: Faults) -> None:
+def _validate_match(spec: batch.JobSpec, errors: FieldErrors) -> None:
     labels = spec.template.metadata.labels
     try:
         matches = spec.HasField("selector") and selectors.from_message(spec.selector).matches(labels)
@@ -75,7 +75,7 @@ def _validate_match(spec: batch.JobSpec, errors: Faults) -> None:
         errors.invalid("spec.template.metadata.labels", dict(sorted(labels.items())) or NULL, message)
 
 
-def _validate_job_spec(spec: batch.JobSpec, path: str, errors: Faults) -> None:
+def _validate_job_spec(spec: batch.JobSpec, path: str, errors: FieldErrors) -> None:
     for name in COUNTS:
         if spec.HasField(name):
             errors.at_least(f"{path}.{name}", getattr(spec, name), 0)
@@ -100,7 +100,7 @@ def _validate_job_spec(spec: batch.JobSpec, path: str, errors: Faults) -> None:
     _validate_restart_policy(spec, f"{path}.template.spec.restartPolicy", errors)
 
 
-def _validate_mode(spec: batch.JobSpec, path: str, errors: Faults) -> None:
+def _validate_mode(spec: batch.JobSpec, path: str, errors: FieldErrors) -> None:
     """Check the completion mode, and the fields that are allowed or required only for Indexed jobs."""
     if spec.HasField("completionMode") and spec.completionMode not in MODES:
         errors.not_supported(f"{path}.completionMode", spec.completionMode, MODES, in_order=True)
@@ -112,7 +112,7 @@ def _validate_mode(spec: batch.JobSpec, path: str, errors: Faults) -> None:
                 errors.invalid(f"{path}.{name}", getattr(spec, name), "requires indexed completion mode")
 
 
-def _validate_indexed(spec: batch.JobSpec, path: str, errors: Faults) -> None:
+def _validate_indexed(spec: batch.JobSpec, path: str, errors: FieldErrors) -> None:
     failed, at = spec.maxFailedIndexes, f"{path}.maxFailedIndexes"
     at_most = "must be less than or equal to"
     if not spec.HasField("completions"):
@@ -135,7 +135,7 @@ def _validate_indexed(spec: batch.JobSpec, path: str, errors: Faults) -> None:
         errors.invalid(at, failed, f"{at_most} {MAX_FAILED_INDEXES_OF_MANY_MAX} {condition}")
 
 
-def _validate_restart_policy(spec: batch.JobSpec, path: str, errors: Faults) -> None:
+def _validate_restart_policy(spec: batch.JobSpec, path: str, errors: FieldErrors) -> None:
     """A job's pods must run to completion, so their restart policy is OnFailure or Never."""
     restart = spec.template.spec.restartPolicy
     if restart in ("", "Always"):
@@ -146,14 +146,14 @@ def _validate_restart_policy(spec: batch.JobSpec, path: str, errors: Faults) -> 
         errors.invalid(path, restart, 'only "Never" is supported when podFailurePolicy is specified')
 
 
-def _check_max_items(rules: Sequence[Any], path: str, errors: Faults, max_items: int = RULES_MAX) -> None:
+def _check_max_items(rules: Sequence[Any], path: str, errors: FieldErrors, max_items: int = RULES_MAX) -> None:
     if len(rules) > max_items:
         errors.too_many(path, len(rules), max_items)
 
 
-def _validate_success(spec: batch.JobSpec, path: str, errors: Faults) -> None:
+def _validate_success(spec: batch.JobSpec, path: str, errors: FieldErrors) -> None:
     if spec.completionMode != "Indexed":
-        errors.invalid(path, go_form(spec.successPolicy), "requires indexed completion mode")
+        errors.invalid(path, go_json(spec.successPolicy), "requires indexed completion mode")
         return
     rules, path = spec.successPolicy.rules, f"{path}.rules"
     if not rules:
@@ -163,7 +163,7 @@ def _validate_success(spec: batch.JobSpec, path: str, errors: Faults) -> None:
         _validate_success_rule(spec, rule, f"{path}[{index}]", errors)
 
 
-def _validate_success_rule(spec: batch.JobSpec, rule: batch.SuccessPolicyRule, path: str, errors: Faults) -> None:
+def _validate_success_rule(spec: batch.JobSpec, rule: batch.SuccessPolicyRule, path: str, errors: FieldErrors) -> None:
     index_count = 0
     if not rule.HasField("succeededCount") and not rule.HasField("succeededIndexes"):
         errors.required(path, "at least one of succeededCount or succeededIndexes must be specified")
@@ -185,10 +185,12 @@ def _validate_success_rule(spec: batch.JobSpec, rule: batch.SuccessPolicyRule, p
 
 
 def _valid_values(values: Sequence[str]) -> str:
-    return f"valid values: [{' '.join(map(quoted, values))}]"
+    return f"valid values: [{' '.join(map(go_quote, values))}]"
 
 
-def _validate_failure_rule(spec: batch.JobSpec, rule: batch.PodFailurePolicyRule, path: str, errors: Faults) -> None:
+def _validate_failure_rule(
+    spec: batch.JobSpec, rule: batch.PodFailurePolicyRule, path: str, errors: FieldErrors
+) -> None:
     if not rule.action:
         errors.required(f"{path}.action", _valid_values(ACTIONS))
     elif rule.action not in ACTIONS:
@@ -200,7 +202,7 @@ def _validate_failure_rule(spec: batch.JobSpec, rule: batch.PodFailurePolicyRule
     _check_max_items(rule.onPodConditions, f"{path}.onPodConditions", errors, PATTERNS_MAX)
     for index, pattern in enumerate(rule.onPodConditions):
         pattern_path, statuses = f"{path}.onPodConditions[{index}]", ("False", "True", "Unknown")
-        errors.each_invalid(f"{pattern_path}.type", pattern.type, names.qualified(pattern.type))
+        errors.invalid_for_each(f"{pattern_path}.type", pattern.type, names.qualified(pattern.type))
         if not pattern.status:
             errors.required(f"{pattern_path}.status", _valid_values(statuses))
         errors.one_of(f"{pattern_path}.status", pattern.status, statuses, required=False)
@@ -211,7 +213,7 @@ def _validate_failure_rule(spec: batch.JobSpec, rule: batch.PodFailurePolicyRule
 
 
 def _validate_exit_codes(
-    pod: core.PodSpec, codes: batch.PodFailurePolicyOnExitCodesRequirement, path: str, errors: Faults
+    pod: core.PodSpec, codes: batch.PodFailurePolicyOnExitCodesRequirement, path: str, errors: FieldErrors
 ) -> None:
     values, at = [*codes.values], f"{path}.values"
     if not codes.operator:
@@ -236,14 +238,14 @@ def _validate_exit_codes(
 # -- updates -----------------------------------------------------------------------------------------------------
 
 
-def validate_job_update(new: batch.Job, old: batch.Job, errors: Faults) -> None:
+def validate_job_update(new: batch.Job, old: batch.Job, errors: FieldErrors) -> None:
     """The selector, the policies, the number of completions and the pod template cannot change, with few exceptions."""
     is_tandem = new.spec.completionMode == "Indexed" and new.spec.HasField("completions")
     if not is_tandem:
-        errors.fixed("completions", new.spec, old.spec)
+        errors.immutable_field("completions", new.spec, old.spec)
     elif new.spec.completions not in (old.spec.completions, new.spec.parallelism):
         errors.invalid("spec.completions", new.spec.completions, "can only be modified in tandem with spec.parallelism")
-    errors.fixed("selector", new.spec, old.spec)
+    errors.immutable_field("selector", new.spec, old.spec)
     before, after = copy_of(old.spec.template), copy_of(new.spec.template)
     if old.spec.suspend and not old.status.HasField("startTime"):
         for template in (before, after):
@@ -253,15 +255,15 @@ def validate_job_update(new: batch.Job, old: batch.Job, errors: Faults) -> None:
             for container in (*template.spec.initContainers, *template.spec.containers):
                 container.ClearField("resources")
     if not equal(before, after):
-        errors.invalid("spec.template", go_form(new.spec.template), "field is immutable")
-    for name in FIXED:
-        errors.fixed(name, new.spec, old.spec)
+        errors.invalid("spec.template", go_json(new.spec.template), "field is immutable")
+    for name in IMMUTABLE_FIELDS:
+        errors.immutable_field(name, new.spec, old.spec)
 
 
 # -- cron jobs ---------------------------------------------------------------------------------------------------
 
 
-def validate_cron_job(job: batch.CronJob, errors: Faults) -> None:
+def validate_cron_job(job: batch.CronJob, errors: FieldErrors) -> None:
     """Check the schedule, the concurrency policy, the job template and the limits."""
     spec, template, path = job.spec, job.spec.jobTemplate.spec, "spec.jobTemplate.spec"
     _validate_schedule(spec, errors)
@@ -275,13 +277,13 @@ def validate_cron_job(job: batch.CronJob, errors: Faults) -> None:
         errors.at_least(f"spec.{name}", getattr(spec, name), 0)
 
 
-def validate_new_cron_job(job: batch.CronJob, errors: Faults) -> None:
+def validate_new_cron_job(job: batch.CronJob, errors: FieldErrors) -> None:
     """Limit the name's length, because the names of its Jobs add a suffix to it."""
     if len(job.metadata.name) > CRON_JOB_NAME_MAX:
         errors.invalid("metadata.name", job.metadata.name, names.too_long(CRON_JOB_NAME_MAX))
 
 
-def _validate_schedule(spec: batch.CronJobSpec, errors: Faults) -> None:
+def _validate_schedule(spec: batch.CronJobSpec, errors: FieldErrors) -> None:
     path = "spec.schedule"
     if not spec.schedule:
         errors.required(path)

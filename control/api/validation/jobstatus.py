@@ -7,8 +7,8 @@ from typing import Any
 
 from control.api import indexes
 from control.api.meta import condition_is, equal
-from control.api.validation.faults import NULL, Faults
-from control.api.validation.goform import go_form
+from control.api.validation.faults import NULL, FieldErrors
+from control.api.validation.goform import go_json
 from protos.k8s import batch_v1_pb2 as batch
 
 COUNTS = ("active", "succeeded", "failed", "ready", "terminating")
@@ -16,7 +16,7 @@ TERMINAL = ("Failed", "Complete", "FailureTarget")
 BOTH = "cannot set {}=True and {}=true conditions"
 
 
-def validate_job_status(new: batch.Job, old: batch.Job, errors: Faults) -> None:
+def validate_job_status(new: batch.Job, old: batch.Job, errors: FieldErrors) -> None:
     """Check the counts of pods, the indexes, the times and the conditions, and that a finished job stays so."""
     for name in COUNTS:
         errors.at_least(f"status.{name}", getattr(new.status, name), 0)
@@ -43,20 +43,20 @@ class _Changes:
 
 def _value(job: batch.Job, name: str) -> Any:
     if name[0].isupper():
-        return _is(job, name)
+        return _has_condition(job, name)
     value = getattr(job.status, name)
     if name == "uncountedTerminatedPods":
         return [*value.succeeded], [*value.failed]
     return value if job.status.HasField(name) else None
 
 
-def _is(job: batch.Job, type_: str) -> bool:
+def _has_condition(job: batch.Job, type_: str) -> bool:
     if type_ == "Finished":
-        return _is(job, "Complete") or _is(job, "Failed")
+        return _has_condition(job, "Complete") or _has_condition(job, "Failed")
     return condition_is(job.status.conditions, type_)
 
 
-def _validate_uncounted(uncounted: batch.UncountedTerminatedPods, errors: Faults) -> None:
+def _validate_uncounted(uncounted: batch.UncountedTerminatedPods, errors: FieldErrors) -> None:
     seen: set[str] = set()
     for name in ("succeeded", "failed"):
         for index, uid in enumerate(getattr(uncounted, name)):
@@ -68,11 +68,11 @@ def _validate_uncounted(uncounted: batch.UncountedTerminatedPods, errors: Faults
             seen.add(uid)
 
 
-def _validate_completion(job: batch.Job, changes: _Changes, errors: Faults) -> None:
+def _validate_completion(job: batch.Job, changes: _Changes, errors: FieldErrors) -> None:
     """Check the terminal conditions and the completion time."""
-    status, is_complete = job.status, _is(job, "Complete")
+    status, is_complete = job.status, _has_condition(job, "Complete")
     for other in ("Failed", "FailureTarget"):
-        if is_complete and _is(job, other) and changes("Complete", other):
+        if is_complete and _has_condition(job, other) and changes("Complete", other):
             errors.invalid("status.conditions", None, BOTH.format("Complete", other))
     if changes("Complete", "completionTime"):
         if status.HasField("completionTime") and not is_complete:
@@ -83,17 +83,21 @@ def _validate_completion(job: batch.Job, changes: _Changes, errors: Faults) -> N
     has_both = status.HasField("startTime") and status.HasField("completionTime")
     if changes("startTime", "completionTime") and has_both and status.completionTime.seconds < status.startTime.seconds:
         errors.invalid("status.completionTime", status.completionTime, "must be equal to or after `startTime`")
-    if changes("Failed", "failedIndexes") and _is(job, "Failed") and not _is(job, "FailureTarget"):
+    if (
+        changes("Failed", "failedIndexes")
+        and _has_condition(job, "Failed")
+        and not _has_condition(job, "FailureTarget")
+    ):
         message = "cannot set Failed=True condition without the FailureTarget=true condition"
         errors.invalid("status.conditions", None, message)
-    if changes("Complete", "SuccessCriteriaMet") and is_complete and not _is(job, "SuccessCriteriaMet"):
+    if changes("Complete", "SuccessCriteriaMet") and is_complete and not _has_condition(job, "SuccessCriteriaMet"):
         message = "cannot set Complete=True condition without the SuccessCriteriaMet=true condition"
         errors.invalid("status.conditions", None, message)
 
 
-def _validate_finished(job: batch.Job, changes: _Changes, errors: Faults) -> None:
+def _validate_finished(job: batch.Job, changes: _Changes, errors: FieldErrors) -> None:
     """A finished job has started, and has no pods left."""
-    if not _is(job, "Finished"):
+    if not _has_condition(job, "Finished"):
         return
     status, uncounted = job.status, job.status.uncountedTerminatedPods
     if changes("Finished", "active") and status.active > 0:
@@ -102,12 +106,12 @@ def _validate_finished(job: batch.Job, changes: _Changes, errors: Faults) -> Non
     if changes("Finished", "startTime") and not status.HasField("startTime") and not never_ran:
         errors.required("status.startTime", "startTime is required for finished job")
     if changes("Finished", "uncountedTerminatedPods") and (uncounted.succeeded or uncounted.failed):
-        errors.invalid("status.uncountedTerminatedPods", go_form(uncounted), "must be empty for finished job")
+        errors.invalid("status.uncountedTerminatedPods", go_json(uncounted), "must be empty for finished job")
     if changes("Finished", "terminating") and status.terminating > 0:
         errors.invalid("status.terminating", status.terminating, "terminating>0 is invalid for finished job")
 
 
-def _validate_indexes(job: batch.Job, changes: _Changes, errors: Faults) -> None:
+def _validate_indexes(job: batch.Job, changes: _Changes, errors: FieldErrors) -> None:
     """Check the completed and failed indexes, which must not overlap."""
     spec, status = job.spec, job.status
     if not changes("completedIndexes", "failedIndexes"):
@@ -131,21 +135,21 @@ def _validate_indexes(job: batch.Job, changes: _Changes, errors: Faults) -> None
         errors.invalid("status.failedIndexes", status.failedIndexes, message)
 
 
-def _validate_success(job: batch.Job, errors: Faults) -> None:
-    is_met = _is(job, "SuccessCriteriaMet")
+def _validate_success(job: batch.Job, errors: FieldErrors) -> None:
+    is_met = _has_condition(job, "SuccessCriteriaMet")
     for other in ("Failed", "FailureTarget"):
-        if is_met and _is(job, other):
+        if is_met and _has_condition(job, other):
             errors.invalid("status.conditions", None, BOTH.format("SuccessCriteriaMet", other))
-    if job.spec.HasField("successPolicy") and not is_met and _is(job, "Complete"):
+    if job.spec.HasField("successPolicy") and not is_met and _has_condition(job, "Complete"):
         message = "cannot set Complete=True for Job with SuccessPolicy unless SuccessCriteriaMet=True"
         errors.invalid("status.conditions", None, message)
 
 
-def _validate_progress(new: batch.Job, old: batch.Job, errors: Faults) -> None:
+def _validate_progress(new: batch.Job, old: batch.Job, errors: FieldErrors) -> None:
     """Terminal conditions cannot be removed, and counts cannot decrease."""
     spec, status, before = new.spec, new.status, old.status
     for type_ in TERMINAL:
-        if _is(old, type_) and not _is(new, type_):
+        if _has_condition(old, type_) and not _has_condition(new, type_):
             errors.invalid("status.conditions", None, f"cannot disable the terminal {type_}=True condition")
     can_shrink = spec.completionMode == "Indexed" and spec.completions == spec.parallelism
     for name in ("failed",) if can_shrink else ("failed", "succeeded"):
@@ -159,8 +163,12 @@ def _validate_progress(new: batch.Job, old: batch.Job, errors: Faults) -> None:
         started = status.startTime if status.HasField("startTime") else NULL
         message = "field is immutable for unsuspended job once set"
         errors.immutable("status.startTime", started, before.startTime, message)
-    if _is(old, "SuccessCriteriaMet") and not _is(new, "SuccessCriteriaMet"):
+    if _has_condition(old, "SuccessCriteriaMet") and not _has_condition(new, "SuccessCriteriaMet"):
         errors.invalid("status.conditions", None, "cannot disable the SuccessCriteriaMet=True condition")
-    if _is(old, "Complete") and not _is(old, "SuccessCriteriaMet") and _is(new, "SuccessCriteriaMet"):
+    if (
+        _has_condition(old, "Complete")
+        and not _has_condition(old, "SuccessCriteriaMet")
+        and _has_condition(new, "SuccessCriteriaMet")
+    ):
         message = "cannot set SuccessCriteriaMet=True for Job already has Complete=true conditions"
         errors.invalid("status.conditions", None, message)

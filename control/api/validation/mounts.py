@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 
 from control.api.validation import names
-from control.api.validation.faults import Faults
+from control.api.validation.faults import FieldErrors
 from protos.k8s import core_v1_pb2 as core
 
 PROPAGATIONS = ("Bidirectional", "HostToContainer", "None")
@@ -11,7 +11,7 @@ READ_ONLY = ("Disabled", "Enabled", "IfPossible")
 
 
 def validate_mounts(
-    container: core.Container, path: str, volumes: Mapping[str, core.VolumeSource], errors: Faults
+    container: core.Container, path: str, volumes: Mapping[str, core.VolumeSource], errors: FieldErrors
 ) -> None:
     """Each mount must have a unique path, and name a volume of the pod."""
     seen: set[str] = set()
@@ -35,14 +35,14 @@ def validate_mounts(
         _validate_propagation(mount, container, path, errors)
 
 
-def _validate_sub_path(mount: core.VolumeMount, path: str, at: str, errors: Faults) -> None:
-    errors.each_invalid(f"{path}.subPath", mount.subPath, names.relative_path(mount.subPath))
+def _validate_sub_path(mount: core.VolumeMount, path: str, at: str, errors: FieldErrors) -> None:
+    errors.invalid_for_each(f"{path}.subPath", mount.subPath, names.relative_path(mount.subPath))
     if mount.subPath and mount.subPathExpr:
         errors.invalid(f"{at}.subPathExpr", mount.subPathExpr, "subPathExpr and subPath are mutually exclusive")
-    errors.each_invalid(f"{path}.subPathExpr", mount.subPathExpr, names.relative_path(mount.subPathExpr))
+    errors.invalid_for_each(f"{path}.subPathExpr", mount.subPathExpr, names.relative_path(mount.subPathExpr))
 
 
-def _validate_propagation(mount: core.VolumeMount, container: core.Container, path: str, errors: Faults) -> None:
+def _validate_propagation(mount: core.VolumeMount, container: core.Container, path: str, errors: FieldErrors) -> None:
     propagation, read_only, at = mount.mountPropagation, mount.recursiveReadOnly, f"{path}.recursiveReadOnly"
     if mount.HasField("mountPropagation") and propagation not in PROPAGATIONS:
         errors.not_supported(f"{path}.mountPropagation", propagation, PROPAGATIONS)
@@ -59,7 +59,7 @@ def _validate_propagation(mount: core.VolumeMount, container: core.Container, pa
 
 
 def validate_devices(
-    container: core.Container, path: str, volumes: Mapping[str, core.VolumeSource], errors: Faults
+    container: core.Container, path: str, volumes: Mapping[str, core.VolumeSource], errors: FieldErrors
 ) -> None:
     """Each device must have a unique path, and name a claim of the pod."""
     seen_names: set[str] = set()

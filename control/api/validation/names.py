@@ -25,45 +25,45 @@ URL_PATH = re.compile(r"[A-Za-z0-9/\-._~%!$&'()*+,;=:]+")
 PROTOCOLS = ("TCP", "UDP", "SCTP")
 
 
-def sentence(rule: str, pattern: str, *examples: str) -> str:
+def regex_error(rule: str, pattern: str, *examples: str) -> str:
     """The message for text that does not match a pattern, with examples and the regular expression."""
     example_text = " or ".join(f"'{example}', " for example in examples)
     return f"{rule} ({f'e.g. {example_text}' if example_text else ''}regex used for validation is '{pattern}')"
 
 
-NOT_LABEL = sentence(
+NOT_LABEL = regex_error(
     "a lowercase RFC 1123 label must consist of lower case alphanumeric characters or '-', and must start and end with "
     "an alphanumeric character",
     DNS_LABEL.pattern,
     "my-name",
     "123-abc",
 )
-NOT_SUBDOMAIN = sentence(
+NOT_SUBDOMAIN = regex_error(
     "a lowercase RFC 1123 subdomain must consist of lower case alphanumeric characters, '-' or '.', and must start and "
     "end with an alphanumeric character",
     DNS_SUBDOMAIN.pattern,
     "example.com",
 )
-NOT_SEARCH = sentence(
+NOT_SEARCH = regex_error(
     "a lowercase RFC 1123 subdomain must consist of lower case alphanumeric characters, '_', '-' or '.', and must "
     "start and end with an alphanumeric character",
     DNS_SEARCH.pattern,
     "example.com",
 )
-NOT_WILDCARD = sentence(
+NOT_WILDCARD = regex_error(
     "a wildcard DNS-1123 subdomain must start with '*.', followed by a valid DNS subdomain, which must consist of "
     "lower case alphanumeric characters, '-' or '.' and end with an alphanumeric character",
     DNS_WILDCARD.pattern,
     "*.example.com",
 )
-NOT_1035 = sentence(
+NOT_1035 = regex_error(
     "a DNS-1035 label must consist of lower case alphanumeric characters or '-', start with an alphabetic character, "
     "and end with an alphanumeric character",
     DNS_1035.pattern,
     "my-name",
     "abc-123",
 )
-KEY_RULE = sentence(
+KEY_RULE = regex_error(
     "must consist of alphanumeric characters, '-', '_' or '.', and must start and end with an alphanumeric character",
     QUALIFIED.pattern,
     "MyName",
@@ -72,7 +72,7 @@ KEY_RULE = sentence(
 )
 NOT_QUALIFIED = f"name part {KEY_RULE}"
 NOT_KEY = f"a valid label key {KEY_RULE} with an optional DNS subdomain prefix and '/' (e.g. 'example.com/MyName')"
-NOT_LABEL_VALUE = sentence(
+NOT_LABEL_VALUE = regex_error(
     "a valid label must be an empty string or consist of alphanumeric characters, '-', '_' or '.', and must start and "
     "end with an alphanumeric character",
     LABEL_VALUE.pattern,
@@ -80,17 +80,17 @@ NOT_LABEL_VALUE = sentence(
     "my_value",
     "12345",
 )
-NOT_CONFIG_KEY = sentence(
+NOT_CONFIG_KEY = regex_error(
     "a valid config key must consist of alphanumeric characters, '-', '_' or '.'",
     CONFIG_KEY.pattern,
     "key.name",
     "KEY_NAME",
     "key-name",
 )
-NOT_HEADER = sentence(
+NOT_HEADER = regex_error(
     "a valid HTTP header must consist of alphanumeric characters or '-'", HEADER.pattern, "X-Header-Name"
 )
-NOT_PERCENT = sentence(
+NOT_PERCENT = regex_error(
     "a valid percent string must be a numeric string followed by an ending '%'", PERCENT.pattern, "1%", "93%"
 )
 
@@ -230,7 +230,7 @@ def in_range(number: int, minimum: int, maximum: int) -> list[str]:
 
 def url_path(text: str) -> list[str]:
     """The path of a URL."""
-    return [] if URL_PATH.fullmatch(text) else [sentence("Invalid path", URL_PATH.pattern)]
+    return [] if URL_PATH.fullmatch(text) else [regex_error("Invalid path", URL_PATH.pattern)]
 
 
 def domain_path(text: str) -> list[str]:
@@ -243,15 +243,15 @@ def domain_path(text: str) -> list[str]:
 
 def ip(text: str) -> list[str]:
     """An IP address."""
-    if address_of(text) is not None:
+    if parse_address(text) is not None:
         return []
     bare = re.sub(r"(^|\.)0+(?=\d)", r"\1", text)
-    if bare != text and address_of(bare) is not None:
+    if bare != text and parse_address(bare) is not None:
         return ["must not have leading 0s"]
     return ["must be a valid IP address, (e.g. 10.9.8.7 or 2001:db8::ffff)"]
 
 
-def address_of(text: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None:
+def parse_address(text: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None:
     """Parse an IP address; None if ``text`` is not one."""
     try:
         return None if "%" in text else ipaddress.ip_address(text)
@@ -261,7 +261,7 @@ def address_of(text: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | Non
 
 def endpoint_ip(text: str) -> list[str]:
     """An IP address that other hosts can connect to."""
-    address = address_of(text)
+    address = parse_address(text)
     if address is None:
         return ["must be a valid IP address"]
     if address.is_unspecified:

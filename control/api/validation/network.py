@@ -4,9 +4,9 @@ import ipaddress
 from typing import Any
 
 from control.api.validation import names
-from control.api.validation.faults import NULL, Faults
+from control.api.validation.faults import NULL, FieldErrors
 from control.api.validation.objectmeta import validate_domain_path, validate_selector
-from control.api.validation.references import validate_named
+from control.api.validation.references import validate_object_reference
 from protos.k8s import networking_v1_pb2 as networking
 
 PATH_TYPES = ("Exact", "ImplementationSpecific", "Prefix")
@@ -18,7 +18,7 @@ CONTROLLER_MAX = 250
 CLASS_ANNOTATION = "kubernetes.io/ingress.class"
 
 
-def validate_network_policy(policy: networking.NetworkPolicy, errors: Faults) -> None:
+def validate_network_policy(policy: networking.NetworkPolicy, errors: FieldErrors) -> None:
     """Check the pod selector, and the ports and peers of the rules."""
     spec = policy.spec
     validate_selector(spec.podSelector, "spec.podSelector", errors)
@@ -34,32 +34,32 @@ def validate_network_policy(policy: networking.NetworkPolicy, errors: Faults) ->
             errors.not_supported(f"spec.policyTypes[{index}]", type_, SIDES, in_order=True)
 
 
-def _validate_rule(rule: Any, peers: str, path: str, errors: Faults) -> None:
+def _validate_rule(rule: Any, peers: str, path: str, errors: FieldErrors) -> None:
     for index, port in enumerate(rule.ports):
         _validate_policy_port(port, f"{path}.ports[{index}]", errors)
     for index, peer in enumerate(getattr(rule, peers)):
         _validate_peer(peer, f"{path}.{peers}[{index}]", errors)
 
 
-def _validate_policy_port(port: networking.NetworkPolicyPort, path: str, errors: Faults) -> None:
+def _validate_policy_port(port: networking.NetworkPolicyPort, path: str, errors: FieldErrors) -> None:
     if port.protocol not in names.PROTOCOLS:
         errors.not_supported(f"{path}.protocol", port.protocol, names.PROTOCOLS, in_order=True)
     if port.HasField("port") and port.port.type == 0:
         number = port.port.intVal
-        errors.each_invalid(f"{path}.port", number, names.port(number))
+        errors.invalid_for_each(f"{path}.port", number, names.port(number))
         if port.HasField("endPort"):
             if port.endPort < number:
                 errors.invalid(f"{path}.endPort", number, "must be greater than or equal to `port`")
-            errors.each_invalid(f"{path}.endPort", port.endPort, names.port(port.endPort))
+            errors.invalid_for_each(f"{path}.endPort", port.endPort, names.port(port.endPort))
         return
     if port.HasField("endPort"):
         reason = "non-numeric" if port.HasField("port") else "not specified"
         errors.invalid(f"{path}.endPort", port.endPort, f"may not be specified when `port` is {reason}")
     if port.HasField("port"):
-        errors.each_invalid(f"{path}.port", port.port.strVal, names.port_name(port.port.strVal))
+        errors.invalid_for_each(f"{path}.port", port.port.strVal, names.port_name(port.port.strVal))
 
 
-def _validate_peer(peer: networking.NetworkPolicyPeer, path: str, errors: Faults) -> None:
+def _validate_peer(peer: networking.NetworkPolicyPeer, path: str, errors: FieldErrors) -> None:
     present = [name for name in ("podSelector", "namespaceSelector", "ipBlock") if peer.HasField(name)]
     for name in present:
         if name != "ipBlock":
@@ -72,14 +72,14 @@ def _validate_peer(peer: networking.NetworkPolicyPeer, path: str, errors: Faults
         errors.required(path, "must specify a peer")
 
 
-def _validate_ip_block(block: networking.IPBlock, path: str, errors: Faults) -> None:
+def _validate_ip_block(block: networking.IPBlock, path: str, errors: FieldErrors) -> None:
     if not block.cidr:
         errors.required(f"{path}.cidr")
         return
-    errors.each_invalid(f"{path}.cidr", block.cidr, names.first_cidr(block.cidr))
+    errors.invalid_for_each(f"{path}.cidr", block.cidr, names.first_cidr(block.cidr))
     for index, text in enumerate(() if names.cidr(block.cidr) else getattr(block, "except")):
         at = f"{path}.except[{index}]"
-        errors.each_invalid(at, text, names.first_cidr(text))
+        errors.invalid_for_each(at, text, names.first_cidr(text))
         if not names.cidr(text) and not _is_inside(text, block.cidr):
             errors.invalid(at, text, "must be a strict subset of `cidr`")
 
@@ -92,7 +92,7 @@ def _is_inside(inner: str, outer: str) -> bool:
 # -- ingresses ---------------------------------------------------------------------------------------------------
 
 
-def validate_ingress(ingress: networking.Ingress, errors: Faults) -> None:
+def validate_ingress(ingress: networking.Ingress, errors: FieldErrors) -> None:
     """Check the hosts, paths and backends."""
     spec = ingress.spec
     if not spec.rules and not spec.HasField("defaultBackend"):
@@ -100,7 +100,7 @@ def validate_ingress(ingress: networking.Ingress, errors: Faults) -> None:
     if spec.HasField("defaultBackend"):
         _validate_backend(spec.defaultBackend, "spec.defaultBackend", errors)
     for index, rule in enumerate(spec.rules):
-        if names.address_of(rule.host) is not None:
+        if names.parse_address(rule.host) is not None:
             errors.invalid(f"spec.rules[{index}].host", rule.host, "must be a DNS name, not an IP address")
         if rule.host:
             _validate_host(rule.host, f"spec.rules[{index}].host", errors)
@@ -110,12 +110,16 @@ def validate_ingress(ingress: networking.Ingress, errors: Faults) -> None:
         for at, host in enumerate(tls.hosts):
             _validate_host(host, f"spec.tls[{index}].hosts[{at}]", errors)
         if tls.secretName:
-            errors.each_invalid(f"spec.tls[{index}].secretName", tls.secretName, names.dns_subdomain(tls.secretName))
+            errors.invalid_for_each(
+                f"spec.tls[{index}].secretName", tls.secretName, names.dns_subdomain(tls.secretName)
+            )
     if spec.HasField("ingressClassName"):
-        errors.each_invalid("spec.ingressClassName", spec.ingressClassName, names.dns_subdomain(spec.ingressClassName))
+        errors.invalid_for_each(
+            "spec.ingressClassName", spec.ingressClassName, names.dns_subdomain(spec.ingressClassName)
+        )
 
 
-def validate_new_ingress(ingress: networking.Ingress, errors: Faults) -> None:
+def validate_new_ingress(ingress: networking.Ingress, errors: FieldErrors) -> None:
     """The deprecated class annotation must agree with ``spec.ingressClassName``."""
     name = ingress.metadata.annotations.get(CLASS_ANNOTATION)
     if name is not None and ingress.spec.HasField("ingressClassName") and name != ingress.spec.ingressClassName:
@@ -123,11 +127,11 @@ def validate_new_ingress(ingress: networking.Ingress, errors: Faults) -> None:
         errors.invalid(f"annotations.{CLASS_ANNOTATION}", name, message)
 
 
-def _validate_host(host: str, path: str, errors: Faults) -> None:
-    errors.each_invalid(path, host, names.dns_wildcard(host) if "*" in host else names.dns_subdomain(host))
+def _validate_host(host: str, path: str, errors: FieldErrors) -> None:
+    errors.invalid_for_each(path, host, names.dns_wildcard(host) if "*" in host else names.dns_subdomain(host))
 
 
-def _validate_paths(paths: Any, path: str, errors: Faults) -> None:
+def _validate_paths(paths: Any, path: str, errors: FieldErrors) -> None:
     if not paths:
         errors.required(path)
     for index, entry in enumerate(paths):
@@ -142,7 +146,7 @@ def _validate_paths(paths: Any, path: str, errors: Faults) -> None:
         _validate_backend(entry.backend, f"{at}.backend", errors)
 
 
-def _validate_path(entry: networking.HTTPIngressPath, path: str, errors: Faults) -> None:
+def _validate_path(entry: networking.HTTPIngressPath, path: str, errors: FieldErrors) -> None:
     text = entry.path
     if entry.pathType == "ImplementationSpecific" and not text:
         return
@@ -150,11 +154,11 @@ def _validate_path(entry: networking.HTTPIngressPath, path: str, errors: Faults)
         errors.invalid(path, text, "must be an absolute path")
     if entry.pathType == "ImplementationSpecific":
         return
-    errors.each_invalid(path, text, (f"must not contain '{part}'" for part in NOT_IN_PATHS if part in text))
-    errors.each_invalid(path, text, (f"cannot end with '{end}'" for end in NOT_AT_ENDS if text.endswith(end)))
+    errors.invalid_for_each(path, text, (f"must not contain '{part}'" for part in NOT_IN_PATHS if part in text))
+    errors.invalid_for_each(path, text, (f"cannot end with '{end}'" for end in NOT_AT_ENDS if text.endswith(end)))
 
 
-def _validate_backend(backend: networking.IngressBackend, path: str, errors: Faults) -> None:
+def _validate_backend(backend: networking.IngressBackend, path: str, errors: FieldErrors) -> None:
     if backend.HasField("service") and backend.HasField("resource"):
         errors.invalid(path, "", "cannot set both resource and service backends")
     elif backend.HasField("resource"):
@@ -165,32 +169,32 @@ def _validate_backend(backend: networking.IngressBackend, path: str, errors: Fau
         errors.invalid(path, "", "resource or service backend is required")
 
 
-def _validate_reference(reference: Any, path: str, errors: Faults) -> None:
+def _validate_reference(reference: Any, path: str, errors: FieldErrors) -> None:
     """Check the group, the kind and the name of another object."""
     field = next(name for name in ("apiGroup", "aPIGroup") if name in reference.DESCRIPTOR.fields_by_name)
     if reference.HasField(field):
         group = getattr(reference, field)
-        errors.each_invalid(f"{path}.apiGroup", group, names.dns_subdomain(group))
-    validate_named(reference, path, errors)
+        errors.invalid_for_each(f"{path}.apiGroup", group, names.dns_subdomain(group))
+    validate_object_reference(reference, path, errors)
 
 
-def _validate_service(service: networking.IngressServiceBackend, path: str, errors: Faults) -> None:
+def _validate_service(service: networking.IngressServiceBackend, path: str, errors: FieldErrors) -> None:
     if not service.name:
         errors.required(f"{path}.service.name")
     else:
-        errors.each_invalid(f"{path}.service.name", service.name, names.dns_label(service.name))
+        errors.invalid_for_each(f"{path}.service.name", service.name, names.dns_label(service.name))
     port = service.port
     if port.name and port.number:
         errors.invalid(path, "", "cannot set both port name & port number")
     elif port.name:
-        errors.each_invalid(f"{path}.service.port.name", port.name, names.port_name(port.name))
+        errors.invalid_for_each(f"{path}.service.port.name", port.name, names.port_name(port.name))
     elif port.number:
-        errors.each_invalid(f"{path}.service.port.number", port.number, names.port(port.number))
+        errors.invalid_for_each(f"{path}.service.port.number", port.number, names.port(port.number))
     else:
         errors.required(path, "port name or number is required")
 
 
-def validate_ingress_class(class_: networking.IngressClass, errors: Faults) -> None:
+def validate_ingress_class(class_: networking.IngressClass, errors: FieldErrors) -> None:
     """Check the controller, which is a ``domain/path``, and the parameters."""
     spec = class_.spec
     if len(spec.controller) > CONTROLLER_MAX:
@@ -200,7 +204,9 @@ def validate_ingress_class(class_: networking.IngressClass, errors: Faults) -> N
         _validate_parameters(spec.parameters, "spec.parameters", errors)
 
 
-def _validate_parameters(parameters: networking.IngressClassParametersReference, path: str, errors: Faults) -> None:
+def _validate_parameters(
+    parameters: networking.IngressClassParametersReference, path: str, errors: FieldErrors
+) -> None:
     _validate_reference(parameters, path, errors)
     scope, namespace, at = parameters.scope, parameters.namespace, f"{path}.namespace"
     if scope not in SCOPES:
@@ -211,9 +217,11 @@ def _validate_parameters(parameters: networking.IngressClassParametersReference,
     elif not parameters.HasField("namespace"):
         errors.required(at, "`parameters.scope` is set to 'Namespace'")
     else:
-        errors.each_invalid(at, namespace, names.dns_label(namespace))
+        errors.invalid_for_each(at, namespace, names.dns_label(namespace))
 
 
-def validate_ingress_class_update(new: networking.IngressClass, old: networking.IngressClass, errors: Faults) -> None:
+def validate_ingress_class_update(
+    new: networking.IngressClass, old: networking.IngressClass, errors: FieldErrors
+) -> None:
     """The controller cannot change."""
     errors.immutable("spec.controller", new.spec.controller, old.spec.controller)

@@ -3,17 +3,17 @@
 from control.api.meta import equal
 from control.api.validation import names
 from control.api.validation.amounts import validate_requirements
-from control.api.validation.faults import Faults
+from control.api.validation.faults import FieldErrors
 from control.api.validation.objectmeta import validate_labels
 from control.api.validation.placement import validate_tolerations
 from protos.k8s.core_v1_pb2 import ResourceRequirements
 from protos.k8s.node_v1_pb2 import RuntimeClass
 
 
-def validate_runtime_class(class_: RuntimeClass, errors: Faults) -> None:
+def validate_runtime_class(class_: RuntimeClass, errors: FieldErrors) -> None:
     """Check the handler name, the pod overhead and the scheduling constraints."""
     if class_.handler:
-        errors.each_invalid("handler", class_.handler, names.dns_label(class_.handler))
+        errors.invalid_for_each("handler", class_.handler, names.dns_label(class_.handler))
     else:
         errors.required("handler")
     validate_requirements(ResourceRequirements(limits=class_.overhead.podFixed), "overhead", errors)
@@ -24,7 +24,7 @@ def validate_runtime_class(class_: RuntimeClass, errors: Faults) -> None:
             errors.duplicate(f"scheduling.tolerations[{index}]", toleration.key)
 
 
-def validate_runtime_class_update(new: RuntimeClass, old: RuntimeClass, errors: Faults) -> None:
+def validate_runtime_class_update(new: RuntimeClass, old: RuntimeClass, errors: FieldErrors) -> None:
     """The handler cannot change, because pods run with it."""
     if new.handler != old.handler:
         errors.invalid("handler", new.handler, "field is immutable")

@@ -5,7 +5,7 @@ from collections.abc import Mapping, Sequence
 from control.api.kind import Kind, load
 from control.api.managedfields import MANAGER_BYTES_MAX, SUBRESOURCE_BYTES_MAX
 from control.api.validation import names
-from control.api.validation.faults import Faults
+from control.api.validation.faults import FieldErrors
 from protos.k8s.core_v1_pb2 import NodeSelectorRequirement
 from protos.k8s.meta_v1_pb2 import LabelSelector, LabelSelectorRequirement, ObjectMeta
 
@@ -15,15 +15,15 @@ FINALIZERS = ("kubernetes", "orphan", "foregroundDeletion")
 """Finalizers that need no domain."""
 
 
-def validate_meta(meta: ObjectMeta, kind: Kind, errors: Faults) -> None:
+def validate_meta(meta: ObjectMeta, kind: Kind, errors: FieldErrors) -> None:
     """Check names, labels, annotations, owner references and finalizers."""
     rule = load(kind.names)
     if meta.generateName:
         prefix = meta.generateName
         masked = f"{prefix[:-2]}a" if len(prefix) > 1 and prefix.endswith("-") else prefix
-        errors.each_invalid("metadata.generateName", prefix, rule(masked))
+        errors.invalid_for_each("metadata.generateName", prefix, rule(masked))
     if meta.name:
-        errors.each_invalid("metadata.name", meta.name, rule(meta.name))
+        errors.invalid_for_each("metadata.name", meta.name, rule(meta.name))
     elif not meta.generateName:
         errors.required("metadata.name", "name or generateName is required")
     _validate_namespace(meta, kind, errors)
@@ -33,32 +33,32 @@ def validate_meta(meta: ObjectMeta, kind: Kind, errors: Faults) -> None:
     _validate_finalizers(meta.finalizers, kind, errors)
 
 
-def _validate_namespace(meta: ObjectMeta, kind: Kind, errors: Faults) -> None:
+def _validate_namespace(meta: ObjectMeta, kind: Kind, errors: FieldErrors) -> None:
     if not kind.namespaced:
         if meta.namespace:
             errors.forbidden("metadata.namespace", "not allowed on this type")
     elif not meta.namespace:
         errors.required("metadata.namespace")
     else:
-        errors.each_invalid("metadata.namespace", meta.namespace, names.dns_label(meta.namespace))
+        errors.invalid_for_each("metadata.namespace", meta.namespace, names.dns_label(meta.namespace))
 
 
-def validate_labels(labels: Mapping[str, str], path: str, errors: Faults) -> None:
+def validate_labels(labels: Mapping[str, str], path: str, errors: FieldErrors) -> None:
     """Keys must be qualified names, and values must have the syntax of label values."""
     for key, value in labels.items():
-        errors.each_invalid(path, key, names.qualified(key))
-        errors.each_invalid(path, value, names.label_value(value))
+        errors.invalid_for_each(path, key, names.qualified(key))
+        errors.invalid_for_each(path, value, names.label_value(value))
 
 
-def validate_annotations(annotations: Mapping[str, str], path: str, errors: Faults) -> None:
+def validate_annotations(annotations: Mapping[str, str], path: str, errors: FieldErrors) -> None:
     """Keys must be qualified names. All annotations together have at most 256 KiB."""
     for key in annotations:
-        errors.each_invalid(path, key, names.qualified(key.lower()))
+        errors.invalid_for_each(path, key, names.qualified(key.lower()))
     if sum(len(key.encode()) + len(value.encode()) for key, value in annotations.items()) > ANNOTATIONS_BYTES_MAX:
         errors.too_long(path, ANNOTATIONS_BYTES_MAX)
 
 
-def _validate_owners(meta: ObjectMeta, errors: Faults) -> None:
+def _validate_owners(meta: ObjectMeta, errors: FieldErrors) -> None:
     path, controller = "metadata.ownerReferences", ""
     for owner in meta.ownerReferences:
         if not owner.apiVersion:
@@ -76,10 +76,10 @@ def _validate_owners(meta: ObjectMeta, errors: Faults) -> None:
             controller = f"{owner.kind}/{owner.name}"
 
 
-def _validate_finalizers(finalizers: Sequence[str], kind: Kind, errors: Faults) -> None:
+def _validate_finalizers(finalizers: Sequence[str], kind: Kind, errors: FieldErrors) -> None:
     path = "metadata.finalizers"
     for finalizer in finalizers:
-        errors.each_invalid(path, finalizer, names.qualified(finalizer))
+        errors.invalid_for_each(path, finalizer, names.qualified(finalizer))
     if {"orphan", "foregroundDeletion"} <= set(finalizers):
         message = "finalizer orphan and foregroundDeletion cannot be both set"
         errors.invalid(path, list(finalizers), message)
@@ -87,13 +87,13 @@ def _validate_finalizers(finalizers: Sequence[str], kind: Kind, errors: Faults) 
         validate_finalizer_domain(finalizer, f"{path}[{index}]", errors)
 
 
-def validate_finalizer_domain(finalizer: str, path: str, errors: Faults) -> None:
+def validate_finalizer_domain(finalizer: str, path: str, errors: FieldErrors) -> None:
     """A finalizer must be a standard one, or begin with a domain."""
     if "/" not in finalizer and finalizer not in FINALIZERS:
         errors.invalid(path, finalizer, "name is neither a standard finalizer name nor is it fully qualified")
 
 
-def validate_managed_fields(meta: ObjectMeta, errors: Faults) -> None:
+def validate_managed_fields(meta: ObjectMeta, errors: FieldErrors) -> None:
     """Check the names in entries of managedFields."""
     for index, entry in enumerate(meta.managedFields):
         path = f"metadata.managedFields[{index}]"
@@ -102,7 +102,7 @@ def validate_managed_fields(meta: ObjectMeta, errors: Faults) -> None:
             errors.too_long(f"{path}.subresource", SUBRESOURCE_BYTES_MAX)
 
 
-def validate_field_manager(name: str, path: str, errors: Faults) -> None:
+def validate_field_manager(name: str, path: str, errors: FieldErrors) -> None:
     """The name of a field manager is short and printable."""
     if len(name.encode()) > MANAGER_BYTES_MAX:
         errors.too_long(path, MANAGER_BYTES_MAX)
@@ -113,7 +113,7 @@ def validate_field_manager(name: str, path: str, errors: Faults) -> None:
             )
 
 
-def validate_selector(selector: LabelSelector, path: str, errors: Faults) -> None:
+def validate_selector(selector: LabelSelector, path: str, errors: FieldErrors) -> None:
     """Check the labels, operators and values of a LabelSelector."""
     validate_labels(selector.matchLabels, f"{path}.matchLabels", errors)
     for index, term in enumerate(selector.matchExpressions):
@@ -124,7 +124,7 @@ def validate_requirement(
     term: LabelSelectorRequirement | NodeSelectorRequirement,
     path: str,
     operators: Sequence[str],
-    errors: Faults,
+    errors: FieldErrors,
     any_values: bool = False,
 ) -> None:
     """Check one selector requirement: its operator, its number of values, its key and, unless ``any_values``, the
@@ -137,12 +137,12 @@ def validate_requirement(
         errors.forbidden(f"{path}.values", "may not be specified when `operator` is 'Exists' or 'DoesNotExist'")
     elif term.operator in ("Gt", "Lt") and len(term.values) != 1:
         errors.required(f"{path}.values", "must be specified single value when `operator` is 'Lt' or 'Gt'")
-    errors.each_invalid(f"{path}.key", term.key, names.qualified(term.key))
+    errors.invalid_for_each(f"{path}.key", term.key, names.qualified(term.key))
     for index, value in enumerate(() if any_values else term.values):
-        errors.each_invalid(f"{path}.values[{index}]", value, names.label_value(value))
+        errors.invalid_for_each(f"{path}.values[{index}]", value, names.label_value(value))
 
 
-def validate_domain_path(text: str, path: str, errors: Faults) -> None:
+def validate_domain_path(text: str, path: str, errors: FieldErrors) -> None:
     """Check a ``domain/path``, which names a controller."""
     domain, _, rest = text.partition("/")
     if not text:
@@ -150,11 +150,11 @@ def validate_domain_path(text: str, path: str, errors: Faults) -> None:
     elif not domain or not rest:
         errors.invalid(path, text, 'must be a domain-prefixed path (such as "acme.io/foo")')
     else:
-        errors.each_invalid(path, domain, names.dns_subdomain(domain))
-        errors.each_invalid(path, rest, names.url_path(rest))
+        errors.invalid_for_each(path, domain, names.dns_subdomain(domain))
+        errors.invalid_for_each(path, rest, names.url_path(rest))
 
 
-def validate_meta_update(new: ObjectMeta, old: ObjectMeta, errors: Faults) -> None:
+def validate_meta_update(new: ObjectMeta, old: ObjectMeta, errors: FieldErrors) -> None:
     """The fields that identify an object cannot change. An object that is being deleted gets no new finalizers."""
     if old.HasField("deletionTimestamp"):
         added = sorted({*new.finalizers} - {*old.finalizers})

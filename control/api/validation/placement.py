@@ -3,7 +3,7 @@
 from collections.abc import Iterable, Sequence
 
 from control.api.validation import names
-from control.api.validation.faults import Faults
+from control.api.validation.faults import FieldErrors
 from control.api.validation.objectmeta import SELECTOR_OPERATORS, validate_requirement, validate_selector
 from protos.k8s import core_v1_pb2 as core
 from protos.k8s.meta_v1_pb2 import LabelSelector
@@ -17,16 +17,16 @@ REQUIRED, PREFERRED = (
 ACTIONS = ("DoNotSchedule", "ScheduleAnyway")
 
 
-def validate_tolerations(tolerations: Iterable[core.Toleration], path: str, errors: Faults) -> None:
+def validate_tolerations(tolerations: Iterable[core.Toleration], path: str, errors: FieldErrors) -> None:
     """Check each toleration."""
     for index, toleration in enumerate(tolerations):
         _validate_toleration(toleration, f"{path}[{index}]", errors)
 
 
-def _validate_toleration(toleration: core.Toleration, path: str, errors: Faults) -> None:
+def _validate_toleration(toleration: core.Toleration, path: str, errors: FieldErrors) -> None:
     operator = toleration.operator
     if toleration.key:
-        errors.each_invalid(f"{path}.key", toleration.key, names.qualified(toleration.key))
+        errors.invalid_for_each(f"{path}.key", toleration.key, names.qualified(toleration.key))
     elif operator != "Exists":
         detail = 'operator must be Exists when `key` is empty, which means "match all values and all keys"'
         errors.invalid(f"{path}.operator", operator, detail)
@@ -44,7 +44,7 @@ def _validate_toleration(toleration: core.Toleration, path: str, errors: Faults)
     errors.one_of(f"{path}.effect", toleration.effect, EFFECTS, required=False, in_order=True)
 
 
-def validate_spread(constraints: Sequence[core.TopologySpreadConstraint], path: str, errors: Faults) -> None:
+def validate_spread(constraints: Sequence[core.TopologySpreadConstraint], path: str, errors: FieldErrors) -> None:
     """Check topology spread constraints, which must be unique by topology key and action."""
     pairs = [(constraint.topologyKey, constraint.whenUnsatisfiable) for constraint in constraints]
     for index, constraint in enumerate(constraints):
@@ -66,7 +66,7 @@ def validate_spread(constraints: Sequence[core.TopologySpreadConstraint], path: 
         validate_selector(constraint.labelSelector, f"{at}.labelSelector", errors)
 
 
-def _validate_domains(constraint: core.TopologySpreadConstraint, path: str, errors: Faults) -> None:
+def _validate_domains(constraint: core.TopologySpreadConstraint, path: str, errors: FieldErrors) -> None:
     if not constraint.HasField("minDomains"):
         return
     if constraint.minDomains <= 0:
@@ -77,7 +77,9 @@ def _validate_domains(constraint: core.TopologySpreadConstraint, path: str, erro
         errors.invalid(path, constraint.minDomains, detail)
 
 
-def _validate_label_keys(term: core.TopologySpreadConstraint | core.PodAffinityTerm, path: str, errors: Faults) -> None:
+def _validate_label_keys(
+    term: core.TopologySpreadConstraint | core.PodAffinityTerm, path: str, errors: FieldErrors
+) -> None:
     """Check ``matchLabelKeys`` and ``mismatchLabelKeys``, whose values come from the pod's own labels."""
     mismatched = term.mismatchLabelKeys if isinstance(term, core.PodAffinityTerm) else []
     for name, keys in (("matchLabelKeys", term.matchLabelKeys), ("mismatchLabelKeys", mismatched)):
@@ -85,7 +87,7 @@ def _validate_label_keys(term: core.TopologySpreadConstraint | core.PodAffinityT
             errors.forbidden(f"{path}.{name}", "must not be specified when labelSelector is not set")
             continue
         for index, key in enumerate(keys):
-            errors.each_invalid(f"{path}.{name}[{index}]", key, names.qualified(key))
+            errors.invalid_for_each(f"{path}.{name}[{index}]", key, names.qualified(key))
     _validate_selected_twice(term.matchLabelKeys, term.labelSelector, path, errors)
     for index, key in enumerate(term.matchLabelKeys):
         if key in mismatched:
@@ -94,7 +96,7 @@ def _validate_label_keys(term: core.TopologySpreadConstraint | core.PodAffinityT
             )
 
 
-def _validate_selected_twice(keys: Sequence[str], selector: LabelSelector, path: str, errors: Faults) -> None:
+def _validate_selected_twice(keys: Sequence[str], selector: LabelSelector, path: str, errors: FieldErrors) -> None:
     seen = {*selector.matchLabels}
     for condition in selector.matchExpressions:
         if condition.key in keys and condition.key in seen:
@@ -103,7 +105,7 @@ def _validate_selected_twice(keys: Sequence[str], selector: LabelSelector, path:
         seen.add(condition.key)
 
 
-def validate_affinity(affinity: core.Affinity, path: str, errors: Faults) -> None:
+def validate_affinity(affinity: core.Affinity, path: str, errors: FieldErrors) -> None:
     """Check node affinity, pod affinity and pod anti-affinity."""
     nodes, at = affinity.nodeAffinity, f"{path}.nodeAffinity"
     if nodes.HasField(REQUIRED):
@@ -115,7 +117,7 @@ def validate_affinity(affinity: core.Affinity, path: str, errors: Faults) -> Non
     _validate_pod_affinity(affinity.podAntiAffinity, f"{path}.podAntiAffinity", errors)
 
 
-def validate_node_selector(selector: core.NodeSelector, path: str, errors: Faults) -> None:
+def validate_node_selector(selector: core.NodeSelector, path: str, errors: FieldErrors) -> None:
     """Check each term of a selector. At least one term is required."""
     if not selector.nodeSelectorTerms:
         errors.required(f"{path}.nodeSelectorTerms", "must have at least one node selector term")
@@ -123,7 +125,7 @@ def validate_node_selector(selector: core.NodeSelector, path: str, errors: Fault
         _validate_node_term(term, f"{path}.nodeSelectorTerms[{index}]", errors)
 
 
-def _validate_node_term(term: core.NodeSelectorTerm, path: str, errors: Faults, any_values: bool = False) -> None:
+def _validate_node_term(term: core.NodeSelectorTerm, path: str, errors: FieldErrors, any_values: bool = False) -> None:
     for index, condition in enumerate(term.matchExpressions):
         validate_requirement(condition, f"{path}.matchExpressions[{index}]", NODE_OPERATORS, errors, any_values)
     for index, condition in enumerate(term.matchFields):
@@ -137,10 +139,10 @@ def _validate_node_term(term: core.NodeSelectorTerm, path: str, errors: Faults, 
             errors.invalid(f"{at}.key", condition.key, "not a valid field selector key")
             continue
         for number, value in enumerate(condition.values):
-            errors.each_invalid(f"{at}.values[{number}]", value, names.dns_subdomain(value))
+            errors.invalid_for_each(f"{at}.values[{number}]", value, names.dns_subdomain(value))
 
 
-def _validate_pod_affinity(affinity: core.PodAffinity | core.PodAntiAffinity, path: str, errors: Faults) -> None:
+def _validate_pod_affinity(affinity: core.PodAffinity | core.PodAntiAffinity, path: str, errors: FieldErrors) -> None:
     for index, term in enumerate(affinity.requiredDuringSchedulingIgnoredDuringExecution):
         _validate_pod_term(term, f"{path}.{REQUIRED}[{index}]", errors)
     for index, preferred in enumerate(affinity.preferredDuringSchedulingIgnoredDuringExecution):
@@ -149,17 +151,17 @@ def _validate_pod_affinity(affinity: core.PodAffinity | core.PodAntiAffinity, pa
         _validate_pod_term(preferred.podAffinityTerm, f"{at}.podAffinityTerm", errors)
 
 
-def _validate_pod_term(term: core.PodAffinityTerm, path: str, errors: Faults) -> None:
+def _validate_pod_term(term: core.PodAffinityTerm, path: str, errors: FieldErrors) -> None:
     for name in ("labelSelector", "namespaceSelector"):
         validate_selector(getattr(term, name), f"{path}.{name}", errors)
     for namespace in term.namespaces:
-        errors.each_invalid(f"{path}.namespace", namespace, names.dns_label(namespace))
+        errors.invalid_for_each(f"{path}.namespace", namespace, names.dns_label(namespace))
     _validate_label_keys(term, path, errors)
     if not term.topologyKey:
         errors.required(f"{path}.topologyKey", "can not be empty")
-    errors.each_invalid(f"{path}.topologyKey", term.topologyKey, names.qualified(term.topologyKey))
+    errors.invalid_for_each(f"{path}.topologyKey", term.topologyKey, names.qualified(term.topologyKey))
 
 
-def _validate_weight(weight: int, path: str, errors: Faults) -> None:
+def _validate_weight(weight: int, path: str, errors: FieldErrors) -> None:
     if not 1 <= weight <= 100:
         errors.invalid(f"{path}.weight", weight, "must be in the range 1-100")

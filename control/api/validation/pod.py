@@ -18,8 +18,8 @@ from control.api.validation.containers import (
     validate_images,
     validate_network,
 )
-from control.api.validation.faults import Faults
-from control.api.validation.goform import go_form
+from control.api.validation.faults import FieldErrors
+from control.api.validation.goform import go_json
 from control.api.validation.objectmeta import validate_annotations, validate_labels
 from control.api.validation.placement import validate_affinity, validate_spread, validate_tolerations
 from control.api.validation.references import validate_env_volumes
@@ -40,7 +40,7 @@ APPARMOR = "container.apparmor.security.beta.kubernetes.io/"
 """Annotations that are validated, or their prefixes."""
 
 
-def validate_pod(pod: core.Pod, errors: Faults) -> None:
+def validate_pod(pod: core.Pod, errors: FieldErrors) -> None:
     """Check a pod whose defaults are set."""
     spec = pod.spec
     _validate_annotations(pod.metadata.annotations, spec, "metadata.annotations", errors)
@@ -54,7 +54,7 @@ def validate_pod(pod: core.Pod, errors: Faults) -> None:
     validate_images(spec, "spec", errors)
 
 
-def validate_new_pod(pod: core.Pod, errors: Faults) -> None:
+def validate_new_pod(pod: core.Pod, errors: FieldErrors) -> None:
     """Check the fields that cannot be set when a pod is created."""
     if pod.spec.ephemeralContainers:
         errors.forbidden("spec.ephemeralContainers", "cannot be set on create")
@@ -62,7 +62,7 @@ def validate_new_pod(pod: core.Pod, errors: Faults) -> None:
         errors.forbidden("spec.nodeName", "cannot be set until all schedulingGates have been cleared")
 
 
-def validate_template(template: core.PodTemplateSpec, path: str, errors: Faults) -> None:
+def validate_template(template: core.PodTemplateSpec, path: str, errors: FieldErrors) -> None:
     """Check the template from which a workload creates its pods."""
     validate_labels(template.metadata.labels, f"{path}.labels", errors)
     validate_annotations(template.metadata.annotations, f"{path}.annotations", errors)
@@ -72,7 +72,7 @@ def validate_template(template: core.PodTemplateSpec, path: str, errors: Faults)
         errors.forbidden(f"{path}.spec.ephemeralContainers", "ephemeral containers not allowed in pod template")
 
 
-def _validate_annotations(annotations: Mapping[str, str], spec: core.PodSpec, path: str, errors: Faults) -> None:
+def _validate_annotations(annotations: Mapping[str, str], spec: core.PodSpec, path: str, errors: FieldErrors) -> None:
     if MIRROR in annotations and not spec.nodeName:
         message = "must set spec.nodeName if mirror pod annotation is set"
         errors.invalid(f"{path}[{MIRROR}]", annotations[MIRROR], message)
@@ -85,7 +85,7 @@ def _validate_annotations(annotations: Mapping[str, str], spec: core.PodSpec, pa
             errors.invalid(f"{path}[{key}]", name, "container not found")
 
 
-def validate_pod_spec(spec: core.PodSpec, path: str, errors: Faults, pod: core.Pod | None = None) -> None:
+def validate_pod_spec(spec: core.PodSpec, path: str, errors: FieldErrors, pod: core.Pod | None = None) -> None:
     """Check everything below ``spec``. ``pod`` is None for a template."""
     volumes = validate_volumes(spec.volumes, f"{path}.volumes", errors, pod.metadata.name if pod else "")
     _validate_claims(spec, f"{path}.resourceClaims", errors)
@@ -108,7 +108,7 @@ def validate_pod_spec(spec: core.PodSpec, path: str, errors: Faults, pod: core.P
         validate_env_volumes(container.env, spec.volumes, f"{at}.env", errors)
 
 
-def _validate_claims(spec: core.PodSpec, path: str, errors: Faults) -> None:
+def _validate_claims(spec: core.PodSpec, path: str, errors: FieldErrors) -> None:
     """Check the pod's resource claims. Each names either a ResourceClaim or a ResourceClaimTemplate."""
     seen: set[str] = set()
     for index, claim in enumerate(spec.resourceClaims):
@@ -117,14 +117,14 @@ def _validate_claims(spec: core.PodSpec, path: str, errors: Faults) -> None:
         sources = [name for name in ("resourceClaimName", "resourceClaimTemplateName") if claim.HasField(name)]
         if len(sources) > 1:
             message = "at most one of `resourceClaimName` or `resourceClaimTemplateName` may be specified"
-            errors.invalid(at, go_form(claim), message)
+            errors.invalid(at, go_json(claim), message)
         if not sources:
-            errors.invalid(at, go_form(claim), "must specify one of: `resourceClaimName`, `resourceClaimTemplateName`")
+            errors.invalid(at, go_json(claim), "must specify one of: `resourceClaimName`, `resourceClaimTemplateName`")
         for name in sources:
-            errors.each_invalid(f"{at}.{name}", getattr(claim, name), names.dns_subdomain(getattr(claim, name)))
+            errors.invalid_for_each(f"{at}.{name}", getattr(claim, name), names.dns_subdomain(getattr(claim, name)))
 
 
-def _validate_resources(spec: core.PodSpec, path: str, errors: Faults) -> None:
+def _validate_resources(spec: core.PodSpec, path: str, errors: FieldErrors) -> None:
     """Check the pod-level resources, which its containers share."""
     if not spec.HasField("resources"):
         return
@@ -140,7 +140,7 @@ def _validate_resources(spec: core.PodSpec, path: str, errors: Faults) -> None:
         pass  # already reported at the field of the quantity
 
 
-def _validate_containers_fit(spec: core.PodSpec, path: str, errors: Faults) -> None:
+def _validate_containers_fit(spec: core.PodSpec, path: str, errors: FieldErrors) -> None:
     """The containers' requests and huge pages must fit the pod's in total, and their other limits individually."""
     pod = core.Pod(spec=spec)
     for field in ("requests", "limits"):
@@ -160,7 +160,7 @@ def _validate_containers_fit(spec: core.PodSpec, path: str, errors: Faults) -> N
                 errors.invalid(at, container.resources.limits[name].string, message)
 
 
-def _validate_dns(spec: core.PodSpec, path: str, errors: Faults) -> None:
+def _validate_dns(spec: core.PodSpec, path: str, errors: FieldErrors) -> None:
     config = spec.dnsConfig
     if spec.dnsPolicy == "None" and not spec.HasField("dnsConfig"):
         errors.required(path, "must provide `dnsConfig` when `dnsPolicy` is None")
@@ -172,7 +172,7 @@ def _validate_dns(spec: core.PodSpec, path: str, errors: Faults) -> None:
         detail = f"must not have more than {NAMESERVERS_MAX} nameservers"
         errors.invalid(f"{path}.nameservers", list(config.nameservers), detail)
     for index, address in enumerate(config.nameservers):
-        errors.each_invalid(f"{path}.nameservers[{index}]", address, names.ip(address))
+        errors.invalid_for_each(f"{path}.nameservers[{index}]", address, names.ip(address))
     if len(config.searches) > SEARCHES_MAX:
         errors.invalid(
             f"{path}.searches", list(config.searches), f"must not have more than {SEARCHES_MAX} search paths"
@@ -182,7 +182,7 @@ def _validate_dns(spec: core.PodSpec, path: str, errors: Faults) -> None:
         errors.invalid(f"{path}.searches", list(config.searches), detail)
     for index, search in enumerate(config.searches):
         bare = search.removesuffix(".")
-        errors.each_invalid(f"{path}.searches[{index}]", bare, names.dns_search(bare) if search != "." else ())
+        errors.invalid_for_each(f"{path}.searches[{index}]", bare, names.dns_search(bare) if search != "." else ())
     for index, option in enumerate(config.options):
         if not option.name:
             errors.required(f"{path}.options[{index}]", "must not be empty")
@@ -191,21 +191,21 @@ def _validate_dns(spec: core.PodSpec, path: str, errors: Faults) -> None:
                 errors.invalid(f"{path}.options[{index}].{name}", text, "must not contain control characters")
 
 
-def _validate_gates(spec: core.PodSpec, path: str, errors: Faults) -> None:
+def _validate_gates(spec: core.PodSpec, path: str, errors: FieldErrors) -> None:
     """Check the readiness gates and the scheduling gates."""
     for index, gate in enumerate(spec.readinessGates):
         at = f"{path}.readinessGates[{index}].conditionType"
-        errors.each_invalid(at, gate.conditionType, names.qualified(gate.conditionType))
+        errors.invalid_for_each(at, gate.conditionType, names.qualified(gate.conditionType))
     seen = set()
     for index, scheduling_gate in enumerate(spec.schedulingGates):
         at, name = f"{path}.schedulingGates[{index}]", scheduling_gate.name
-        errors.each_invalid(at, name, names.qualified(name))
+        errors.invalid_for_each(at, name, names.qualified(name))
         if name in seen:
             errors.duplicate(at, name)
         seen.add(name)
 
 
-def _validate_users(spec: core.PodSpec, path: str, errors: Faults) -> None:
+def _validate_users(spec: core.PodSpec, path: str, errors: FieldErrors) -> None:
     """A pod with its own user namespace cannot use host namespaces or raw block devices."""
     if not spec.HasField("hostUsers") or spec.hostUsers:
         return
@@ -217,7 +217,7 @@ def _validate_users(spec: core.PodSpec, path: str, errors: Faults) -> None:
             errors.forbidden(f"{at}.volumeDevices", "when `hostUsers` is false")
 
 
-def _validate_hostname(spec: core.PodSpec, path: str, errors: Faults) -> None:
+def _validate_hostname(spec: core.PodSpec, path: str, errors: FieldErrors) -> None:
     if not spec.HasField("hostnameOverride"):
         return
     for field in ("setHostnameAsFQDN", "hostNetwork"):
@@ -225,25 +225,27 @@ def _validate_hostname(spec: core.PodSpec, path: str, errors: Faults) -> None:
             errors.forbidden(path, f"may not be specified when {field} is true")
     if len(spec.hostnameOverride) > HOSTNAME_MAX:
         errors.too_long(path, HOSTNAME_MAX)
-    errors.each_invalid(path, spec.hostnameOverride, names.dns_subdomain(spec.hostnameOverride))
+    errors.invalid_for_each(path, spec.hostnameOverride, names.dns_subdomain(spec.hostnameOverride))
 
 
-def _validate_names(spec: core.PodSpec, path: str, errors: Faults) -> None:
+def _validate_names(spec: core.PodSpec, path: str, errors: FieldErrors) -> None:
     """Check the fields that hold names, and the fields that Kubernetes validates between them."""
     _validate_name(spec, "serviceAccountName", path, errors)
     _validate_name(spec, "nodeName", path, errors)
     deadline_s = spec.activeDeadlineSeconds
     if spec.HasField("activeDeadlineSeconds"):
-        errors.each_invalid(f"{path}.activeDeadlineSeconds", deadline_s, names.in_range(deadline_s, 1, DEADLINE_S_MAX))
+        errors.invalid_for_each(
+            f"{path}.activeDeadlineSeconds", deadline_s, names.in_range(deadline_s, 1, DEADLINE_S_MAX)
+        )
     for name in ("hostname", "subdomain"):
         value = getattr(spec, name)
-        errors.each_invalid(f"{path}.{name}", value, names.dns_label(value) if value else ())
+        errors.invalid_for_each(f"{path}.{name}", value, names.dns_label(value) if value else ())
     validate_tolerations(spec.tolerations, f"{path}.tolerations", errors)
     for index, alias in enumerate(spec.hostAliases):
         at = f"{path}.hostAliases[{index}]"
-        errors.each_invalid(f"{at}.ip", alias.ip, names.ip(alias.ip))
+        errors.invalid_for_each(f"{at}.ip", alias.ip, names.ip(alias.ip))
         for number, hostname in enumerate(alias.hostnames):
-            errors.each_invalid(f"{at}.hostnames[{number}]", hostname, names.dns_subdomain(hostname))
+            errors.invalid_for_each(f"{at}.hostnames[{number}]", hostname, names.dns_subdomain(hostname))
     _validate_name(spec, "priorityClassName", path, errors)
     _validate_name(spec, "runtimeClassName", path, errors)
     if spec.HasField("preemptionPolicy"):
@@ -255,7 +257,7 @@ def _validate_names(spec: core.PodSpec, path: str, errors: Faults) -> None:
         errors.not_supported(f"{path}.os", spec.os.name, SYSTEMS)
 
 
-def _validate_name(spec: core.PodSpec, field: str, path: str, errors: Faults) -> None:
+def _validate_name(spec: core.PodSpec, field: str, path: str, errors: FieldErrors) -> None:
     value = getattr(spec, field)
     if value or (field == "runtimeClassName" and spec.HasField(field)):
-        errors.each_invalid(f"{path}.{field}", value, names.dns_subdomain(value))
+        errors.invalid_for_each(f"{path}.{field}", value, names.dns_subdomain(value))

@@ -5,8 +5,8 @@ from typing import Any
 
 from control.api.restarts import can_restart_all, should_restart
 from control.api.validation import names
-from control.api.validation.faults import Faults, Shown
-from control.api.validation.goform import go_form
+from control.api.validation.faults import FieldErrors, Verbatim
+from control.api.validation.goform import go_json
 from protos.k8s import core_v1_pb2 as core
 
 SYSTEM_CONDITIONS = ("PodScheduled", "Ready", "Initialized")
@@ -14,7 +14,7 @@ HEALTH = ("Healthy", "Unhealthy", "Unknown")
 MESSAGE_MAX = 1024
 
 
-def validate_pod_status(new: core.Pod, old: core.Pod, errors: Faults) -> None:
+def validate_pod_status(new: core.Pod, old: core.Pod, errors: FieldErrors) -> None:
     """Check conditions, the nominated node, the QoS class, container states, claims and addresses."""
     status, spec = new.status, new.spec
     _validate_conditions(status, errors)
@@ -38,21 +38,21 @@ def validate_pod_status(new: core.Pod, old: core.Pod, errors: Faults) -> None:
             errors.forbidden(path, "must not be specified in container status")
 
 
-def _validate_conditions(status: core.PodStatus, errors: Faults) -> None:
+def _validate_conditions(status: core.PodStatus, errors: FieldErrors) -> None:
     for index, condition in enumerate(status.conditions):
         path = f"status.conditions[{index}]"
         if condition.observedGeneration < 0:
             message = "must be a non-negative integer"
             errors.invalid(f"{path}.observedGeneration", condition.observedGeneration, message)
         if condition.type not in SYSTEM_CONDITIONS:
-            errors.each_invalid(f"{path}.Type", condition.type, names.qualified(condition.type))
+            errors.invalid_for_each(f"{path}.Type", condition.type, names.qualified(condition.type))
 
 
-def _validate_nomination(new: core.Pod, old: core.Pod, errors: Faults) -> None:
+def _validate_nomination(new: core.Pod, old: core.Pod, errors: FieldErrors) -> None:
     """A node can be nominated only until the pod is bound."""
     node, path = new.status.nominatedNodeName, "status.nominatedNodeName"
     if node and node != old.status.nominatedNodeName:
-        errors.each_invalid(path, node, names.dns_subdomain(node))
+        errors.invalid_for_each(path, node, names.dns_subdomain(node))
         if old.spec.nodeName:
             errors.forbidden(path, "may not be set on pods that are already bound to a node")
 
@@ -60,7 +60,7 @@ def _validate_nomination(new: core.Pod, old: core.Pod, errors: Faults) -> None:
 # -- containers --------------------------------------------------------------------------------------------------
 
 
-def _validate_transitions(new: core.Pod, old: core.Pod, errors: Faults) -> None:
+def _validate_transitions(new: core.Pod, old: core.Pod, errors: FieldErrors) -> None:
     """Only a container that may restart can leave the terminated state."""
     containers = [*old.spec.initContainers, *old.spec.containers]
     restart_all = can_restart_all(old.spec)
@@ -77,14 +77,16 @@ def _validate_transitions(new: core.Pod, old: core.Pod, errors: Faults) -> None:
                 errors.forbidden(f"status.{field}[{index}].state", "may not be transitioned to non-terminated state")
 
 
-def _validate_resources(status: core.ContainerStatus, spec: core.Container | None, path: str, errors: Faults) -> None:
+def _validate_resources(
+    status: core.ContainerStatus, spec: core.Container | None, path: str, errors: FieldErrors
+) -> None:
     """Check the user and the health of devices."""
     user = status.user.linux
     for at, number in (("uid", user.uid), ("gid", user.gid)):
-        errors.each_invalid(f"{path}.user.linux.{at}", number, names.in_range(number, 0, 2**31 - 1))
+        errors.invalid_for_each(f"{path}.user.linux.{at}", number, names.in_range(number, 0, 2**31 - 1))
     for index, group in enumerate(user.supplementalGroups):
         at = f"{path}.user.linux.supplementalGroups[{index}]"
-        errors.each_invalid(at, group, names.in_range(group, 0, 2**31 - 1))
+        errors.invalid_for_each(at, group, names.in_range(group, 0, 2**31 - 1))
     for index, resource in enumerate(status.allocatedResourcesStatus):
         at = f"{path}.allocatedResourcesStatus[{index}]"
         if spec is not None:
@@ -97,7 +99,7 @@ def _validate_resources(status: core.ContainerStatus, spec: core.Container | Non
             seen.add(device.resourceID)
 
 
-def _validate_allocated(name: str, spec: core.Container, path: str, errors: Faults) -> None:
+def _validate_allocated(name: str, spec: core.Container, path: str, errors: FieldErrors) -> None:
     if name.startswith("claim:"):
         claims = {f"claim:{claim.name}{'/' * bool(claim.request)}{claim.request}" for claim in spec.resources.claims}
         if name not in claims:
@@ -107,7 +109,7 @@ def _validate_allocated(name: str, spec: core.Container, path: str, errors: Faul
         errors.invalid(path, name, "must match one of the container's resource requests")
 
 
-def _validate_device(device: core.ResourceHealth, path: str, errors: Faults) -> None:
+def _validate_device(device: core.ResourceHealth, path: str, errors: FieldErrors) -> None:
     if device.health not in HEALTH:
         errors.not_supported(f"{path}.health", device.health, HEALTH)
     if device.HasField("message"):
@@ -120,7 +122,7 @@ def _validate_device(device: core.ResourceHealth, path: str, errors: Faults) -> 
 # -- claims and addresses ----------------------------------------------------------------------------------------
 
 
-def _validate_claims(statuses: Sequence[core.PodResourceClaimStatus], spec: core.PodSpec, errors: Faults) -> None:
+def _validate_claims(statuses: Sequence[core.PodResourceClaimStatus], spec: core.PodSpec, errors: FieldErrors) -> None:
     known, seen = {claim.name for claim in spec.resourceClaims}, set[str]()
     for index, status in enumerate(statuses):
         path = f"status.resourceClaimStatuses[{index}]"
@@ -131,15 +133,15 @@ def _validate_claims(statuses: Sequence[core.PodResourceClaimStatus], spec: core
         seen.add(status.name)
         if status.HasField("resourceClaimName"):
             name = status.resourceClaimName
-            errors.each_invalid(f"{path}.resourceClaimName", name, names.dns_subdomain(name))
+            errors.invalid_for_each(f"{path}.resourceClaimName", name, names.dns_subdomain(name))
 
 
-def _validate_addresses(addresses: Sequence[Any], before: Sequence[Any], path: str, errors: Faults) -> None:
+def _validate_addresses(addresses: Sequence[Any], before: Sequence[Any], path: str, errors: FieldErrors) -> None:
     """At most one address per IP family is allowed, and new addresses must be valid."""
     known = {entry.ip for entry in before}
     for index, entry in enumerate(addresses):
         if entry.ip not in known:
-            errors.each_invalid(f"{path}[{index}]", entry.ip, names.ip(entry.ip))
+            errors.invalid_for_each(f"{path}[{index}]", entry.ip, names.ip(entry.ip))
     if len({":" in entry.ip for entry in addresses}) < len(addresses):
-        value = Shown(f"[{','.join(map(go_form, addresses))}]")
+        value = Verbatim(f"[{','.join(map(go_json, addresses))}]")
         errors.invalid(path, value, "may specify no more than one IP for each IP family")

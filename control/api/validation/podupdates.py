@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from control.api.encode import encode
 from control.api.meta import copy_of, equal
 from control.api.validation import names
-from control.api.validation.faults import NULL, Faults
+from control.api.validation.faults import NULL, FieldErrors
 from control.api.validation.placement import REQUIRED
 from control.api.validation.pod import DEADLINE_S_MAX
 from protos.k8s import core_v1_pb2 as core
@@ -15,12 +15,12 @@ MUTABLE = (
     "`spec.tolerations` (only additions to existing tolerations),"
     "`spec.terminationGracePeriodSeconds` (allow it to be set to 1 if it was previously negative)"
 )
-FREE = ("tolerations", "activeDeadlineSeconds", "schedulingGates")
+SEPARATELY_CHECKED = ("tolerations", "activeDeadlineSeconds", "schedulingGates")
 """Fields that have their own update rules."""
 ADDITIONS = "only additions are allowed (no mutations or deletions)"
 
 
-def validate_pod_update(new: core.Pod, old: core.Pod, errors: Faults) -> None:
+def validate_pod_update(new: core.Pod, old: core.Pod, errors: FieldErrors) -> None:
     """Only a few fields of a pod's spec may change."""
     for name in ("containers", "initContainers"):
         if len(getattr(new.spec, name)) != len(getattr(old.spec, name)):
@@ -43,10 +43,10 @@ def validate_pod_update(new: core.Pod, old: core.Pod, errors: Faults) -> None:
         errors.forbidden("spec", f"pod updates may not change fields other than {MUTABLE}\nchanged: {changed}")
 
 
-def _validate_deadline(new: core.PodSpec, old: core.PodSpec, errors: Faults) -> None:
+def _validate_deadline(new: core.PodSpec, old: core.PodSpec, errors: FieldErrors) -> None:
     path, seconds = "spec.activeDeadlineSeconds", new.activeDeadlineSeconds
     if new.HasField("activeDeadlineSeconds"):
-        errors.each_invalid(path, seconds, names.in_range(seconds, 0, DEADLINE_S_MAX))
+        errors.invalid_for_each(path, seconds, names.in_range(seconds, 0, DEADLINE_S_MAX))
         if old.HasField("activeDeadlineSeconds") and seconds > old.activeDeadlineSeconds:
             errors.invalid(path, seconds, "must be less than or equal to previous value")
     elif old.HasField("activeDeadlineSeconds"):
@@ -60,7 +60,7 @@ def _same_toleration(one: core.Toleration, other: core.Toleration) -> bool:
     )  # fmt: skip
 
 
-def _validate_directives(new: core.PodSpec, old: core.PodSpec, errors: Faults) -> None:
+def _validate_directives(new: core.PodSpec, old: core.PodSpec, errors: FieldErrors) -> None:
     """While a pod is gated, its node selector and affinity can only be narrowed. Clears them in both specs."""
     if not dict(old.nodeSelector).items() <= dict(new.nodeSelector).items():
         message = "only additions to spec.nodeSelector are allowed (no mutations or deletions)"
@@ -98,7 +98,7 @@ def _begins_with(longer: Sequence[core.NodeSelectorRequirement], start: Sequence
 def _immutable_part(spec: core.PodSpec) -> core.PodSpec:
     """The spec without the fields that may change."""
     fixed: core.PodSpec = copy_of(spec)
-    for name in FREE:
+    for name in SEPARATELY_CHECKED:
         fixed.ClearField(name)
     for container in [*fixed.containers, *fixed.initContainers]:
         container.ClearField("image")
@@ -110,7 +110,7 @@ def _difference(new: core.PodSpec, old: core.PodSpec) -> str:
     return ", ".join(f"spec.{name}" for name in sorted({*after, *before}) if after.get(name) != before.get(name))
 
 
-def validate_ephemeral_update(new: core.Pod, old: core.Pod, errors: Faults) -> None:
+def validate_ephemeral_update(new: core.Pod, old: core.Pod, errors: FieldErrors) -> None:
     """Ephemeral containers can be added to a pod, but not changed or removed."""
     path = "spec.ephemeralContainers"
     by_name = {container.ephemeralContainerCommon.name: container for container in new.spec.ephemeralContainers}

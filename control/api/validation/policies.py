@@ -6,7 +6,7 @@ from control.api.cel.checker import Scope
 from control.api.cel.declarations import MUTATION, policy_scope, validate_expression, with_variables
 from control.api.cel.values import RESERVED
 from control.api.validation import names
-from control.api.validation.faults import Faults
+from control.api.validation.faults import FieldErrors
 from control.api.validation.objectmeta import validate_selector
 from control.api.validation.webhooks import validate_conditions, validate_rules
 from protos.k8s import admissionregistration_v1_pb2 as admission
@@ -16,7 +16,7 @@ ACTIONS = ("Audit", "Deny", "Warn")
 PATCHES = ("ApplyConfiguration", "JSONPatch")
 
 
-def validate_validating_policy(policy: admission.ValidatingAdmissionPolicy, errors: Faults) -> None:
+def validate_validating_policy(policy: admission.ValidatingAdmissionPolicy, errors: FieldErrors) -> None:
     """Check the match constraints, and every expression."""
     spec = policy.spec
     scope = _validate_policy(spec, policy_scope(spec), errors)
@@ -35,7 +35,7 @@ def validate_validating_policy(policy: admission.ValidatingAdmissionPolicy, erro
         validate_expression(annotation.valueExpression, "annotation", scope, f"{path}.valueExpression", errors)
 
 
-def validate_mutating_policy(policy: admission.MutatingAdmissionPolicy, errors: Faults) -> None:
+def validate_mutating_policy(policy: admission.MutatingAdmissionPolicy, errors: FieldErrors) -> None:
     """Check the match constraints, and every mutation."""
     spec = policy.spec
     scope = _validate_policy(spec, policy_scope(spec) | MUTATION, errors)
@@ -49,7 +49,7 @@ def validate_mutating_policy(policy: admission.MutatingAdmissionPolicy, errors: 
         validate_expression(getattr(mutation, member).expression, member, scope, f"{path}.{member}.expression", errors)
 
 
-def _validate_policy(spec: Any, scope: Scope, errors: Faults) -> Scope:
+def _validate_policy(spec: Any, scope: Scope, errors: FieldErrors) -> Scope:
     """Returns ``scope`` with the variables of the policy."""
     if not spec.matchConstraints.resourceRules:
         errors.required("spec.matchConstraints.resourceRules")
@@ -70,18 +70,18 @@ def _validate_policy(spec: Any, scope: Scope, errors: Faults) -> Scope:
     return scope
 
 
-def _validate_match(match: Any, path: str, errors: Faults) -> None:
+def _validate_match(match: Any, path: str, errors: FieldErrors) -> None:
     for name in ("resourceRules", "excludeResourceRules"):
         validate_rules([rule.ruleWithOperations for rule in getattr(match, name)], f"{path}.{name}", errors)
     for name in ("namespaceSelector", "objectSelector"):
         validate_selector(getattr(match, name), f"{path}.{name}", errors)
 
 
-def validate_binding(binding: Any, errors: Faults) -> None:
+def validate_binding(binding: Any, errors: FieldErrors) -> None:
     """Check the policy name, the parameter reference and the match resources."""
     spec = binding.spec
     if spec.policyName:
-        errors.each_invalid("spec.policyName", spec.policyName, names.dns_subdomain(spec.policyName))
+        errors.invalid_for_each("spec.policyName", spec.policyName, names.dns_subdomain(spec.policyName))
     else:
         errors.required("spec.policyName")
     if spec.HasField("paramRef"):
@@ -92,7 +92,7 @@ def validate_binding(binding: Any, errors: Faults) -> None:
         _validate_match(spec.matchResources, "spec.matchResources", errors)
 
 
-def validate_validating_binding(binding: admission.ValidatingAdmissionPolicyBinding, errors: Faults) -> None:
+def validate_validating_binding(binding: admission.ValidatingAdmissionPolicyBinding, errors: FieldErrors) -> None:
     """Check the binding, including its validation actions."""
     validate_binding(binding, errors)
     actions = binding.spec.validationActions

@@ -3,7 +3,7 @@
 from typing import Any
 
 from control.api.validation import names
-from control.api.validation.faults import Faults
+from control.api.validation.faults import FieldErrors
 from protos.k8s import core_v1_pb2 as core
 from protos.k8s.intstr_pb2 import IntOrString
 
@@ -11,7 +11,7 @@ HANDLERS = ("exec", "httpGet", "tcpSocket", "grpc", "sleep")
 SCHEMES = ("HTTP", "HTTPS")
 
 
-def validate_probe(name: str, probe: core.Probe, path: str, errors: Faults) -> None:
+def validate_probe(name: str, probe: core.Probe, path: str, errors: FieldErrors) -> None:
     """Check a probe's handler, times and thresholds."""
     validate_handler(probe.handler, path, 0, errors)
     for field in ("initialDelaySeconds", "timeoutSeconds", "periodSeconds", "successThreshold", "failureThreshold"):
@@ -27,7 +27,7 @@ def validate_probe(name: str, probe: core.Probe, path: str, errors: Faults) -> N
         errors.invalid(f"{path}.successThreshold", probe.successThreshold, "must be 1")
 
 
-def validate_handler(handler: Any, path: str, grace_s: int, errors: Faults) -> None:
+def validate_handler(handler: Any, path: str, grace_s: int, errors: FieldErrors) -> None:
     """Check that a probe or hook has exactly one valid action. ``grace_s`` is the pod's grace period."""
     known = handler.DESCRIPTOR.fields_by_name
     present = [name for name in HANDLERS if name in known and handler.HasField(name)]
@@ -39,7 +39,7 @@ def validate_handler(handler: Any, path: str, grace_s: int, errors: Faults) -> N
         errors.required(path, "must specify a handler type")
 
 
-def _validate_action(name: str, action: Any, path: str, grace_s: int, errors: Faults) -> None:
+def _validate_action(name: str, action: Any, path: str, grace_s: int, errors: FieldErrors) -> None:
     if name == "exec" and not action.command:
         errors.required(f"{path}.command")
     elif name == "httpGet":
@@ -47,19 +47,19 @@ def _validate_action(name: str, action: Any, path: str, grace_s: int, errors: Fa
         if action.scheme not in SCHEMES:
             errors.not_supported(f"{path}.scheme", action.scheme, SCHEMES)
         for header in action.httpHeaders:
-            errors.each_invalid(f"{path}.httpHeaders", header.name, names.header(header.name))
+            errors.invalid_for_each(f"{path}.httpHeaders", header.name, names.header(header.name))
     elif name == "tcpSocket":
         validate_target(action.port, f"{path}.port", errors)
     elif name == "grpc":
-        errors.each_invalid(f"{path}.port", action.port, names.port(action.port))
+        errors.invalid_for_each(f"{path}.port", action.port, names.port(action.port))
     elif name == "sleep" and not 0 <= action.seconds <= grace_s:
         message = f"must be non-negative and less than terminationGracePeriodSeconds ({grace_s})"
         errors.invalid(path, action.seconds, message)
 
 
-def validate_target(target: IntOrString, path: str, errors: Faults) -> None:
+def validate_target(target: IntOrString, path: str, errors: FieldErrors) -> None:
     """Check a port that is specified by number or by name."""
     if target.type == 1:
-        errors.each_invalid(path, target.strVal, names.port_name(target.strVal))
+        errors.invalid_for_each(path, target.strVal, names.port_name(target.strVal))
     else:
-        errors.each_invalid(path, target.intVal, names.port(target.intVal))
+        errors.invalid_for_each(path, target.intVal, names.port(target.intVal))

@@ -13,8 +13,8 @@ from control.api.validation.amounts import (
     validate_resource,
     value_of,
 )
-from control.api.validation.faults import NULL, Faults
-from control.api.validation.goform import go_form
+from control.api.validation.faults import NULL, FieldErrors
+from control.api.validation.goform import go_json
 from protos.k8s import core_v1_pb2 as core
 from protos.k8s.resource_pb2 import Quantity
 
@@ -51,7 +51,7 @@ ORDER = (
 Amounts = dict[str, Fraction]
 
 
-def validate_quota(quota: core.ResourceQuota, errors: Faults) -> None:
+def validate_quota(quota: core.ResourceQuota, errors: FieldErrors) -> None:
     """Check the names and amounts of the resources, and that the scopes fit them."""
     spec, status = quota.spec, quota.status
     _validate_amounts(spec.hard, "spec.hard", errors)
@@ -68,19 +68,19 @@ def validate_quota(quota: core.ResourceQuota, errors: Faults) -> None:
     _validate_amounts(status.used, "status.used", errors)
 
 
-def _validate_amounts(amounts: Mapping[str, Quantity], path: str, errors: Faults) -> None:
+def _validate_amounts(amounts: Mapping[str, Quantity], path: str, errors: FieldErrors) -> None:
     for name, amount in sorted(amounts.items()):
         validate_resource(name, f"{path}[{name}]", "for quota", errors)
         validate_amount(name, amount, f"{path}[{name}]", errors)
 
 
-def validate_quota_update(new: core.ResourceQuota, old: core.ResourceQuota, errors: Faults) -> None:
+def validate_quota_update(new: core.ResourceQuota, old: core.ResourceQuota, errors: FieldErrors) -> None:
     """The scopes cannot change."""
     if set(new.spec.scopes) != set(old.spec.scopes):
         errors.invalid("spec.scopes", list(new.spec.scopes), "field is immutable")
 
 
-def _validate_scopes(scopes: Sequence[str], hard: Iterable[str], errors: Faults) -> None:
+def _validate_scopes(scopes: Sequence[str], hard: Iterable[str], errors: FieldErrors) -> None:
     path, value = "spec.scopes", [*scopes]
     for scope in scopes:
         if scope not in SCOPES:
@@ -95,20 +95,20 @@ def _out_of_scope(scope: str, hard: Iterable[str]) -> list[str]:
     return [name for name in hard if scope in SCOPES and is_for_quotas(name) and name not in SCOPES[scope]]
 
 
-def _validate_opposites(scopes: Iterable[str], value: Any, path: str, errors: Faults) -> None:
+def _validate_opposites(scopes: Iterable[str], value: Any, path: str, errors: FieldErrors) -> None:
     for pair in OPPOSITES:
         if pair <= {*scopes}:
             errors.invalid(path, value, "conflicting scopes")
 
 
 def _validate_condition(
-    condition: core.ScopedResourceSelectorRequirement, spec: core.ResourceQuotaSpec, path: str, errors: Faults
+    condition: core.ScopedResourceSelectorRequirement, spec: core.ResourceQuotaSpec, path: str, errors: FieldErrors
 ) -> None:
     operator, values = condition.operator, [*condition.values]
     if condition.scopeName not in SCOPES:
         errors.invalid(f"{path}.scopeName", condition.scopeName, "unsupported scope")
     for _ in _out_of_scope(condition.scopeName, spec.hard):
-        errors.invalid(path, go_form(spec.scopeSelector), "unsupported scope applied to resource")
+        errors.invalid(path, go_json(spec.scopeSelector), "unsupported scope applied to resource")
     if condition.scopeName in SCOPES and condition.scopeName not in VALUED and operator != "Exists":
         errors.invalid(f"{path}.operator", operator, ONLY_EXISTS)
     if operator in ("In", "NotIn"):
@@ -122,7 +122,7 @@ def _validate_condition(
         errors.invalid(f"{path}.values", values, detail)
 
 
-def validate_limit_range(limit_range: core.LimitRange, errors: Faults) -> None:
+def validate_limit_range(limit_range: core.LimitRange, errors: FieldErrors) -> None:
     """Check each item: its type, which must be unique, its resources, and the order of its amounts."""
     seen: set[str] = set()
     for index, item in enumerate(limit_range.spec.limits):
@@ -130,14 +130,14 @@ def validate_limit_range(limit_range: core.LimitRange, errors: Faults) -> None:
         problems = names.qualified(item.type)
         if not problems and "/" not in item.type and item.type not in LIMIT_TYPES:
             problems = ["must be a standard limit type or fully qualified"]
-        errors.each_invalid(f"{path}.type", item.type, problems)
+        errors.invalid_for_each(f"{path}.type", item.type, problems)
         if item.type in seen:
             errors.duplicate(f"{path}.type", item.type)
         seen.add(item.type)
         _validate_item(item, path, errors)
 
 
-def _validate_item(item: core.LimitRangeItem, path: str, errors: Faults) -> None:
+def _validate_item(item: core.LimitRangeItem, path: str, errors: FieldErrors) -> None:
     amounts: dict[str, Amounts] = {}
     for field in ("max", "min", "default", "defaultRequest", "maxLimitRequestRatio"):
         quantities = getattr(item, field)
@@ -155,7 +155,7 @@ def _validate_item(item: core.LimitRangeItem, path: str, errors: Faults) -> None
     _validate_ratios(item, amounts, path, errors)
 
 
-def _validate_order(item: core.LimitRangeItem, amounts: Mapping[str, Amounts], path: str, errors: Faults) -> None:
+def _validate_order(item: core.LimitRangeItem, amounts: Mapping[str, Amounts], path: str, errors: FieldErrors) -> None:
     for lower, upper, field, message in ORDER:
         low, high = amounts.get(lower, {}), amounts.get(upper, {})
         for name in sorted(low.keys() & high.keys()):
@@ -170,7 +170,7 @@ def _validate_order(item: core.LimitRangeItem, amounts: Mapping[str, Amounts], p
             errors.invalid(f"{path}.defaultRequest[{name}]", request, detail)
 
 
-def _validate_ratios(item: core.LimitRangeItem, amounts: Mapping[str, Amounts], path: str, errors: Faults) -> None:
+def _validate_ratios(item: core.LimitRangeItem, amounts: Mapping[str, Amounts], path: str, errors: FieldErrors) -> None:
     for name, ratio in amounts["maxLimitRequestRatio"].items():
         at, ratio_text = f"{path}.maxLimitRequestRatio[{name}]", item.maxLimitRequestRatio[name].string
         low, high = amounts["min"].get(name), amounts["max"].get(name)

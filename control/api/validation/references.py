@@ -6,7 +6,7 @@ from typing import Any
 
 from control.api import quantity
 from control.api.validation import names
-from control.api.validation.faults import Faults
+from control.api.validation.faults import FieldErrors
 from protos.k8s import core_v1_pb2 as core
 
 IN_VOLUMES = ("metadata.annotations", "metadata.labels", "metadata.name", "metadata.namespace", "metadata.uid")
@@ -36,17 +36,17 @@ DIVISORS = {
 """For each resource: the allowed divisors, and how errors name the divisors and the resource."""
 
 
-def validate_named(reference: Any, path: str, errors: Faults) -> None:
+def validate_object_reference(reference: Any, path: str, errors: FieldErrors) -> None:
     """A reference to an object must have a valid kind and name."""
     for name in ("kind", "name"):
         value = getattr(reference, name)
         if not value:
             errors.required(f"{path}.{name}")
         else:
-            errors.each_invalid(f"{path}.{name}", value, names.path_segment(value))
+            errors.invalid_for_each(f"{path}.{name}", value, names.path_segment(value))
 
 
-def validate_value_from(variable: core.EnvVar, path: str, errors: Faults) -> None:
+def validate_value_from(variable: core.EnvVar, path: str, errors: FieldErrors) -> None:
     """Check the source of an environment variable. There must be exactly one, and no ``value``."""
     source, at = variable.valueFrom, f"{path}.valueFrom"
     if source.HasField("fieldRef"):
@@ -68,25 +68,27 @@ def validate_value_from(variable: core.EnvVar, path: str, errors: Faults) -> Non
         errors.invalid(at, "", "may not have more than one field specified at a time")
 
 
-def _validate_key(ref: Any, path: str, errors: Faults) -> None:
+def _validate_key(ref: Any, path: str, errors: FieldErrors) -> None:
     name = ref.localObjectReference.name
-    errors.each_invalid(f"{path}.name", name, names.dns_subdomain(name))
+    errors.invalid_for_each(f"{path}.name", name, names.dns_subdomain(name))
     if not ref.key:
         errors.required(f"{path}.key")
     else:
-        errors.each_invalid(f"{path}.key", ref.key, names.config_key(ref.key))
+        errors.invalid_for_each(f"{path}.key", ref.key, names.config_key(ref.key))
 
 
-def _validate_file_key(ref: core.FileKeySelector, path: str, errors: Faults) -> None:
+def _validate_file_key(ref: core.FileKeySelector, path: str, errors: FieldErrors) -> None:
     for name, rule in (("key", names.env_name), ("volumeName", names.dns_label), ("path", names.no_backsteps)):
         value = getattr(ref, name)
         if not value:
             errors.required(f"{path}.{name}")
         else:
-            errors.each_invalid(f"{path}.{name}", value, rule(value))
+            errors.invalid_for_each(f"{path}.{name}", value, rule(value))
 
 
-def validate_env_volumes(env: Sequence[core.EnvVar], volumes: Sequence[core.Volume], path: str, errors: Faults) -> None:
+def validate_env_volumes(
+    env: Sequence[core.EnvVar], volumes: Sequence[core.Volume], path: str, errors: FieldErrors
+) -> None:
     """An env file must be in an emptyDir volume of the pod."""
     for index, variable in enumerate(env):
         if not variable.valueFrom.HasField("fileKeyRef"):
@@ -99,7 +101,7 @@ def validate_env_volumes(env: Sequence[core.EnvVar], volumes: Sequence[core.Volu
             errors.invalid(at, name, "referenced volume must be of type emptyDir")
 
 
-def validate_field_ref(ref: core.ObjectFieldSelector, path: str, known: Sequence[str], errors: Faults) -> None:
+def validate_field_ref(ref: core.ObjectFieldSelector, path: str, known: Sequence[str], errors: FieldErrors) -> None:
     """The field must be one of ``known``, or a single label or annotation of the pod."""
     if not ref.fieldPath:
         errors.required(f"{path}.fieldPath")
@@ -111,13 +113,13 @@ def validate_field_ref(ref: core.ObjectFieldSelector, path: str, known: Sequence
         errors.invalid(f"{path}.fieldPath", ref.fieldPath, f"error converting fieldPath: {message}: {ref.fieldPath}")
     elif subscript:
         key = subscript[2].lower() if field == "metadata.annotations" else subscript[2]
-        errors.each_invalid(path, key, names.qualified(key))
+        errors.invalid_for_each(path, key, names.qualified(key))
     elif field not in known:
         errors.not_supported(f"{path}.fieldPath", field, known)
 
 
 def validate_resource_ref(
-    ref: core.ResourceFieldSelector, path: str, errors: Faults, needs_container: bool = False
+    ref: core.ResourceFieldSelector, path: str, errors: FieldErrors, needs_container: bool = False
 ) -> None:
     """The resource must be a limit or request of a container, with a supported divisor."""
     side, _, resource = ref.resource.partition(".")

@@ -7,14 +7,14 @@ from collections.abc import Iterator, Sequence
 
 from control.api.meta import copy_of, equal
 from control.api.qos import RESOURCES, qos_class
-from control.api.validation.faults import Faults
+from control.api.validation.faults import FieldErrors
 from protos.k8s import core_v1_pb2 as core
 
 RESTARTS = ("NotRequired", "RestartContainer")
 
 
 def validate_resize_policy(
-    policies: Sequence[core.ContainerResizePolicy], pod_restarts: str, path: str, errors: Faults
+    policies: Sequence[core.ContainerResizePolicy], pod_restarts: str, path: str, errors: FieldErrors
 ) -> None:
     """Check which resources of a container need a restart when they change."""
     seen = set()
@@ -28,7 +28,7 @@ def validate_resize_policy(
             errors.invalid(path, policy.restartPolicy, "must be 'NotRequired' when pod `restartPolicy` is 'Never'")
 
 
-def validate_resize(new: core.Pod, old: core.Pod, errors: Faults) -> None:
+def validate_resize(new: core.Pod, old: core.Pod, errors: FieldErrors) -> None:
     """Only cpu and memory may change, and the QoS class must stay the same."""
     if [path for path, _ in _containers(new)] != [path for path, _ in _containers(old)] or any(
         one.name != other.name for (_, one), (_, other) in zip(_containers(new), _containers(old), strict=True)
@@ -48,7 +48,9 @@ def validate_resize(new: core.Pod, old: core.Pod, errors: Faults) -> None:
         errors.invalid("spec", qos_class(new), detail)
 
 
-def _validate_change(new: core.ResourceRequirements, old: core.ResourceRequirements, path: str, errors: Faults) -> None:
+def _validate_change(
+    new: core.ResourceRequirements, old: core.ResourceRequirements, path: str, errors: FieldErrors
+) -> None:
     if not equal(_immutable_part(new), _immutable_part(old)):
         errors.forbidden(path, "only cpu and memory can be resized")
     for field in ("requests", "limits"):

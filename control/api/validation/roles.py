@@ -3,8 +3,8 @@
 from typing import Any
 
 from control.api.validation import names
-from control.api.validation.faults import Faults
-from control.api.validation.goform import go_form
+from control.api.validation.faults import FieldErrors
+from control.api.validation.goform import go_json
 from control.api.validation.objectmeta import validate_selector
 from protos.k8s import rbac_v1_pb2 as rbac
 
@@ -12,7 +12,7 @@ GROUP = "rbac.authorization.k8s.io"
 SUBJECTS = ("ServiceAccount", "User", "Group")
 
 
-def validate_role(role: rbac.Role | rbac.ClusterRole, errors: Faults) -> None:
+def validate_role(role: rbac.Role | rbac.ClusterRole, errors: FieldErrors) -> None:
     """Each rule must have verbs, and either resources or, in a ClusterRole only, URLs."""
     for index, rule in enumerate(role.rules):
         path = f"rules[{index}]"
@@ -29,14 +29,14 @@ def validate_role(role: rbac.Role | rbac.ClusterRole, errors: Faults) -> None:
         _validate_aggregation(role.aggregationRule, "aggregationRule.clusterRoleSelectors", errors)
 
 
-def _validate_aggregation(rule: rbac.AggregationRule, path: str, errors: Faults) -> None:
+def _validate_aggregation(rule: rbac.AggregationRule, path: str, errors: FieldErrors) -> None:
     if not rule.clusterRoleSelectors:
         errors.required(path, "at least one clusterRoleSelector required if aggregationRule is non-nil")
     for index, selector in enumerate(rule.clusterRoleSelectors):
         validate_selector(selector, f"{path}[{index}]", errors)
 
 
-def _validate_urls(rule: rbac.PolicyRule, namespaced: bool, path: str, errors: Faults) -> None:
+def _validate_urls(rule: rbac.PolicyRule, namespaced: bool, path: str, errors: FieldErrors) -> None:
     urls = list(rule.nonResourceURLs)
     if namespaced:
         errors.invalid(path, urls, "namespaced rules cannot apply to non-resource URLs")
@@ -44,7 +44,7 @@ def _validate_urls(rule: rbac.PolicyRule, namespaced: bool, path: str, errors: F
         errors.invalid(path, urls, "rules cannot apply to both regular resources and non-resource URLs")
 
 
-def validate_binding(binding: rbac.RoleBinding | rbac.ClusterRoleBinding, errors: Faults) -> None:
+def validate_binding(binding: rbac.RoleBinding | rbac.ClusterRoleBinding, errors: FieldErrors) -> None:
     """Check the reference to the role, and the subjects."""
     role, is_namespaced = binding.roleRef, isinstance(binding, rbac.RoleBinding)
     kinds = ("Role", "ClusterRole") if is_namespaced else ("ClusterRole",)
@@ -55,12 +55,12 @@ def validate_binding(binding: rbac.RoleBinding | rbac.ClusterRoleBinding, errors
     if not role.name:
         errors.required("roleRef.name")
     else:
-        errors.each_invalid("roleRef.name", role.name, names.path_segment(role.name))
+        errors.invalid_for_each("roleRef.name", role.name, names.path_segment(role.name))
     for index, subject in enumerate(binding.subjects):
         _validate_subject(subject, f"subjects[{index}]", is_namespaced, errors)
 
 
-def _validate_subject(subject: rbac.Subject, path: str, is_namespaced: bool, errors: Faults) -> None:
+def _validate_subject(subject: rbac.Subject, path: str, is_namespaced: bool, errors: FieldErrors) -> None:
     if not subject.name:
         errors.required(f"{path}.name")
     if subject.kind not in SUBJECTS:
@@ -70,14 +70,14 @@ def _validate_subject(subject: rbac.Subject, path: str, is_namespaced: bool, err
             errors.not_supported(f"{path}.apiGroup", subject.apiGroup, (GROUP,))
     else:
         if subject.name:
-            errors.each_invalid(f"{path}.name", subject.name, names.dns_subdomain(subject.name))
+            errors.invalid_for_each(f"{path}.name", subject.name, names.dns_subdomain(subject.name))
         if subject.apiGroup:
             errors.not_supported(f"{path}.apiGroup", subject.apiGroup, ("",))
         if not subject.namespace and not is_namespaced:
             errors.required(f"{path}.namespace")
 
 
-def validate_binding_update(new: Any, old: Any, errors: Faults) -> None:
+def validate_binding_update(new: Any, old: Any, errors: FieldErrors) -> None:
     """The role cannot change. Otherwise a user who may bind one role could switch the binding to another."""
     if new.roleRef != old.roleRef:
-        errors.invalid("roleRef", go_form(new.roleRef), "cannot change roleRef")
+        errors.invalid("roleRef", go_json(new.roleRef), "cannot change roleRef")

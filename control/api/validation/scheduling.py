@@ -1,12 +1,12 @@
 """Validation of priority classes."""
 
 from control.api import priorities
-from control.api.validation.faults import Faults
+from control.api.validation.faults import FieldErrors
 from control.api.validation.pod import PREEMPTION_POLICIES
 from protos.k8s.scheduling_v1_pb2 import PriorityClass
 
 
-def validate_priority_class(priority_class: PriorityClass, errors: Faults) -> None:
+def validate_priority_class(priority_class: PriorityClass, errors: FieldErrors) -> None:
     """Names that begin with ``system-``, and values above ``USER_MAX``, are reserved for the cluster's own classes."""
     name, value = priority_class.metadata.name, priority_class.value
     if name.startswith("system-"):
@@ -23,7 +23,7 @@ def validate_priority_class(priority_class: PriorityClass, errors: Faults) -> No
     errors.one_of("preemptionPolicy", priority_class.preemptionPolicy, PREEMPTION_POLICIES, in_order=True)
 
 
-def validate_priority_class_update(new: PriorityClass, old: PriorityClass, errors: Faults) -> None:
+def validate_priority_class_update(new: PriorityClass, old: PriorityClass, errors: FieldErrors) -> None:
     """Value and preemption policy cannot change, because existing pods have copies of them."""
     if new.value != old.value:
         errors.forbidden("value", "may not be changed in an update.")

@@ -12,13 +12,13 @@ from control.api.custom.correlation import LIST_KEYS, LIST_TYPE
 from control.api.custom.pruning import EMBEDDED, INT_OR_STRING, PRESERVE, prune
 from control.api.patterns import PatternError, regex
 from control.api.validation.custom import check
-from control.api.validation.faults import NULL, Faults
+from control.api.validation.faults import NULL, FieldErrors
 
 Schema = dict[str, Any]
 MAP_TYPE = "x-kubernetes-map-type"
 TYPES = ("array", "boolean", "integer", "number", "object", "string")
-REFUSED = ("id", "additionalItems", "patternProperties", "definitions", "dependencies", "$ref")
-BARE = ("type", "default", "title", "description", "nullable", "additionalProperties")
+UNSUPPORTED_KEYWORDS = ("id", "additionalItems", "patternProperties", "definitions", "dependencies", "$ref")
+STRUCTURAL_KEYWORDS = ("type", "default", "title", "description", "nullable", "additionalProperties")
 """Keywords that are forbidden within allOf, anyOf, oneOf and not, as are all extensions of Kubernetes."""
 UNSET = {
     **dict.fromkeys(("additionalProperties", "default", LIST_TYPE, MAP_TYPE), "undefined"),
@@ -31,7 +31,7 @@ INT_OR_STRING_TYPES = [{"type": "integer"}, {"type": "string"}]
 IN_ROOT = "must not specify anything other than name and generateName, but metadata is implicitly specified"
 
 
-def check_schema(schema: Schema, path: str, errors: Faults) -> None:
+def check_schema(schema: Schema, path: str, errors: FieldErrors) -> None:
     """Report why ``schema`` cannot be the schema of a kind."""
     if schema.get("nullable"):
         errors.forbidden(f"{path}.nullable", "nullable cannot be true at the root")
@@ -45,7 +45,7 @@ def check_schema(schema: Schema, path: str, errors: Faults) -> None:
     _check(schema, path, "at the root", errors)
 
 
-def _check(schema: Schema, path: str, location: str, errors: Faults) -> None:
+def _check(schema: Schema, path: str, location: str, errors: FieldErrors) -> None:
     _check_type(schema, path, location, errors)
     _check_keywords(schema, path, errors)
     _check_list_type(schema, path, errors)
@@ -78,7 +78,7 @@ def _int_or_string(schema: Schema) -> tuple[str, ...]:
     return tuple(at for at, candidate in candidates if candidate.get("anyOf") == INT_OR_STRING_TYPES)
 
 
-def _check_type(schema: Schema, path: str, location: str, errors: Faults) -> None:
+def _check_type(schema: Schema, path: str, location: str, errors: FieldErrors) -> None:
     type_ = schema.get("type")
     if type_ and type_ not in TYPES:
         errors.not_supported(f"{path}.type", type_, TYPES)
@@ -102,8 +102,8 @@ def _check_type(schema: Schema, path: str, location: str, errors: Faults) -> Non
             errors.invalid(f"{path}.{name}", True, "must be false if x-kubernetes-int-or-string is true")
 
 
-def _check_keywords(schema: Schema, path: str, errors: Faults) -> None:
-    for name in REFUSED:
+def _check_keywords(schema: Schema, path: str, errors: FieldErrors) -> None:
+    for name in UNSUPPORTED_KEYWORDS:
         if name in schema:
             errors.forbidden(f"{path}.{name}", f"{name} is not supported")
     if schema.get("uniqueItems"):
@@ -117,7 +117,7 @@ def _check_keywords(schema: Schema, path: str, errors: Faults) -> None:
         errors.invalid(f"{path}.pattern", schema["pattern"], message)
 
 
-def _check_rules(rules: Iterable[Schema], path: str, errors: Faults) -> None:
+def _check_rules(rules: Iterable[Schema], path: str, errors: FieldErrors) -> None:
     """Check the fields of CEL rules, but not their expressions."""
     for index, rule in enumerate(rules):
         at, message, expression = f"{path}[{index}]", rule.get("message", ""), rule.get("rule", "").strip()
@@ -133,7 +133,7 @@ def _check_rules(rules: Iterable[Schema], path: str, errors: Faults) -> None:
             errors.not_supported(f"{at}.reason", rule["reason"], REASONS)
 
 
-def _check_list_type(schema: Schema, path: str, errors: Faults) -> None:
+def _check_list_type(schema: Schema, path: str, errors: FieldErrors) -> None:
     for name, type_, known in (
         (LIST_TYPE, "array", ("atomic", "set", "map")),
         (MAP_TYPE, "object", ("atomic", "granular")),
@@ -168,17 +168,17 @@ def _check_list_type(schema: Schema, path: str, errors: Faults) -> None:
             errors.required(f"{path}.items.properties[{key}].default", message)
 
 
-def _check_default(schema: Schema, path: str, errors: Faults) -> None:
+def _check_default(schema: Schema, path: str, errors: FieldErrors) -> None:
     default = copy.deepcopy(schema["default"])
     if prune(default, schema):
         errors.invalid(f"{path}.default", schema["default"], "must not have unknown fields")
     check(schema["default"], schema, f"{path}.default", errors)
 
 
-def _check_nested(schema: Schema, path: str, errors: Faults) -> None:
+def _check_nested(schema: Schema, path: str, errors: FieldErrors) -> None:
     """Schemas within allOf, anyOf, oneOf and not may constrain values, but not set types, defaults or extensions."""
     for name in schema:
-        if name in BARE or name.startswith("x-kubernetes-"):
+        if name in STRUCTURAL_KEYWORDS or name.startswith("x-kubernetes-"):
             errors.forbidden(f"{path}.{name}", f"must be {UNSET.get(name, 'empty')} to be structural")
     children = [(f"properties[{key}]", child) for key, child in schema.get("properties", {}).items()]
     if isinstance(items := schema.get("items"), dict):

@@ -7,8 +7,8 @@ import re
 from typing import Any
 
 from control.api.validation import names
-from control.api.validation.faults import Faults
-from control.api.validation.goform import go_form
+from control.api.validation.faults import FieldErrors
+from control.api.validation.goform import go_json
 from protos.k8s import core_v1_pb2 as core
 
 ID_MAX = 2**31 - 1
@@ -20,7 +20,7 @@ SYSCTL_MAX = 253
 IPC_SYSCTLS, NET_SYSCTLS = ("kernel/shm", "kernel/msg", "fs/mqueue/", "kernel/sem"), ("net/",)
 
 
-def validate_pod_security(spec: core.PodSpec, path: str, errors: Faults) -> None:
+def validate_pod_security(spec: core.PodSpec, path: str, errors: FieldErrors) -> None:
     """Check the security context that all containers of a pod have in common."""
     security, at = spec.securityContext, f"{path}.securityContext"
     for name in ("fsGroup", "runAsUser", "runAsGroup"):
@@ -42,7 +42,9 @@ def validate_pod_security(spec: core.PodSpec, path: str, errors: Faults) -> None
             errors.not_supported(f"{at}.{name}", getattr(security, name), known)
 
 
-def validate_container_security(security: core.SecurityContext, path: str, host_users: bool, errors: Faults) -> None:
+def validate_container_security(
+    security: core.SecurityContext, path: str, host_users: bool, errors: FieldErrors
+) -> None:
     """Check the security context of one container."""
     for name in ("runAsUser", "runAsGroup"):
         _validate_id(getattr(security, name), f"{path}.{name}", errors)
@@ -55,22 +57,22 @@ def validate_container_security(security: core.SecurityContext, path: str, host_
     if security.HasField("allowPrivilegeEscalation") and not security.allowPrivilegeEscalation:
         message = "cannot set `allowPrivilegeEscalation` to false and "
         if security.privileged:
-            errors.invalid(path, go_form(security), f"{message}`privileged` to true")
+            errors.invalid(path, go_json(security), f"{message}`privileged` to true")
         if "CAP_SYS_ADMIN" in security.capabilities.add:
-            errors.invalid(path, go_form(security), f"{message}`capabilities.Add` CAP_SYS_ADMIN")
+            errors.invalid(path, go_json(security), f"{message}`capabilities.Add` CAP_SYS_ADMIN")
     _validate_apparmor(security, f"{path}.appArmorProfile", errors)
 
 
-def _validate_id(number: int, path: str, errors: Faults) -> None:
-    errors.each_invalid(path, number, names.in_range(number, 0, ID_MAX))
+def _validate_id(number: int, path: str, errors: FieldErrors) -> None:
+    errors.invalid_for_each(path, number, names.in_range(number, 0, ID_MAX))
 
 
-def _validate_profiles(security: Any, path: str, errors: Faults) -> None:
+def _validate_profiles(security: Any, path: str, errors: FieldErrors) -> None:
     _validate_seccomp(security, f"{path}.seccompProfile", errors)
     _validate_apparmor(security, f"{path}.appArmorProfile", errors)
 
 
-def _validate_seccomp(security: Any, path: str, errors: Faults) -> None:
+def _validate_seccomp(security: Any, path: str, errors: FieldErrors) -> None:
     if not security.HasField("seccompProfile"):
         return
     profile, at = security.seccompProfile, f"{path}.localhostProfile"
@@ -80,14 +82,14 @@ def _validate_seccomp(security: Any, path: str, errors: Faults) -> None:
         errors.not_supported(f"{path}.type", profile.type, PROFILES)
     if profile.type != "Localhost":
         if profile.HasField("localhostProfile"):
-            errors.invalid(at, go_form(profile), "can only be set when seccomp type is Localhost")
+            errors.invalid(at, go_json(profile), "can only be set when seccomp type is Localhost")
     elif not profile.HasField("localhostProfile"):
         errors.required(at, "must be set when seccomp type is Localhost")
     else:
-        errors.each_invalid(at, profile.localhostProfile, names.relative_path(profile.localhostProfile))
+        errors.invalid_for_each(at, profile.localhostProfile, names.relative_path(profile.localhostProfile))
 
 
-def _validate_apparmor(security: Any, path: str, errors: Faults) -> None:
+def _validate_apparmor(security: Any, path: str, errors: FieldErrors) -> None:
     if not security.HasField("appArmorProfile"):
         return
     profile, at = security.appArmorProfile, f"{path}.localhostProfile"
@@ -107,7 +109,7 @@ def _validate_apparmor(security: Any, path: str, errors: Faults) -> None:
         errors.too_long(at, PROFILE_PATH_MAX)
 
 
-def _validate_sysctls(spec: core.PodSpec, path: str, errors: Faults) -> None:
+def _validate_sysctls(spec: core.PodSpec, path: str, errors: FieldErrors) -> None:
     seen = set()
     for index, entry in enumerate(spec.securityContext.sysctls):
         at, name = f"{path}[{index}].name", entry.name

@@ -4,7 +4,7 @@ import ipaddress
 from collections.abc import Sequence
 
 from control.api.validation import names
-from control.api.validation.faults import Faults, Shown
+from control.api.validation.faults import FieldErrors, Verbatim
 from control.api.validation.objectmeta import validate_labels
 from control.api.validation.probes import validate_target
 from protos.k8s import core_v1_pb2 as core
@@ -16,11 +16,11 @@ AFFINITY_S_MAX = 86400
 DISTRIBUTIONS = ("PreferClose", "PreferSameZone", "PreferSameNode")
 POLICIES = ("Cluster", "Local")
 FAMILIES, FAMILY_POLICIES = ("IPv4", "IPv6"), ("PreferDualStack", "RequireDualStack", "SingleStack")
-ONLY_BALANCED = "may only be used when `type` is 'LoadBalancer'"
+ONLY_LOAD_BALANCER = "may only be used when `type` is 'LoadBalancer'"
 UNCHANGED = "may not change once set"
 
 
-def validate_service(service: core.Service, errors: Faults) -> None:
+def validate_service(service: core.Service, errors: FieldErrors) -> None:
     """Check a service whose defaults and addresses are set."""
     spec = service.spec
     if not spec.ports and spec.clusterIP != HEADLESS and spec.type != "ExternalName":
@@ -38,14 +38,14 @@ def validate_service(service: core.Service, errors: Faults) -> None:
         _validate_addresses(spec, errors)
     for index, address in enumerate(spec.externalIPs):
         problems = names.ip(address) or names.endpoint_ip(address)
-        errors.each_invalid(f"spec.externalIPs[{index}]", address, problems)
+        errors.invalid_for_each(f"spec.externalIPs[{index}]", address, problems)
     errors.one_of("spec.type", spec.type, TYPES)
     _validate_unique_ports(spec, errors)
     _validate_load_balancer(spec, errors)
     _validate_policies(service, errors)
 
 
-def _validate_external_name(spec: core.ServiceSpec, errors: Faults) -> None:
+def _validate_external_name(spec: core.ServiceSpec, errors: FieldErrors) -> None:
     for name in ("clusterIPs", "ipFamilies"):
         if getattr(spec, name):
             errors.forbidden(f"spec.{name}", "may not be set for ExternalName services")
@@ -55,20 +55,22 @@ def _validate_external_name(spec: core.ServiceSpec, errors: Faults) -> None:
     if not name:
         errors.required("spec.externalName")
     else:
-        errors.each_invalid("spec.externalName", name, names.dns_subdomain(name))
+        errors.invalid_for_each("spec.externalName", name, names.dns_subdomain(name))
 
 
-def _validate_port(port: core.ServicePort, path: str, is_one_of_many: bool, seen: set[str], errors: Faults) -> None:
+def _validate_port(
+    port: core.ServicePort, path: str, is_one_of_many: bool, seen: set[str], errors: FieldErrors
+) -> None:
     if port.name or is_one_of_many:
         errors.unique_name(f"{path}.name", port.name, names.dns_label, seen)
-    errors.each_invalid(f"{path}.port", port.port, names.port(port.port))
+    errors.invalid_for_each(f"{path}.port", port.port, names.port(port.port))
     errors.one_of(f"{path}.protocol", port.protocol, names.PROTOCOLS)
     validate_target(port.targetPort, f"{path}.targetPort", errors)
     if port.HasField("appProtocol"):
-        errors.each_invalid(f"{path}.appProtocol", port.appProtocol, names.qualified(port.appProtocol))
+        errors.invalid_for_each(f"{path}.appProtocol", port.appProtocol, names.qualified(port.appProtocol))
 
 
-def _validate_affinity(spec: core.ServiceSpec, errors: Faults) -> None:
+def _validate_affinity(spec: core.ServiceSpec, errors: FieldErrors) -> None:
     errors.one_of("spec.sessionAffinity", spec.sessionAffinity, ("ClientIP", "None"))
     timeout_s = spec.sessionAffinityConfig.clientIP.timeoutSeconds
     if spec.sessionAffinity == "ClientIP" and not 0 < timeout_s <= AFFINITY_S_MAX:
@@ -76,7 +78,7 @@ def _validate_affinity(spec: core.ServiceSpec, errors: Faults) -> None:
         errors.invalid("spec.sessionAffinityConfig.clientIP.timeoutSeconds", timeout_s, detail)
 
 
-def _validate_addresses(spec: core.ServiceSpec, errors: Faults) -> None:
+def _validate_addresses(spec: core.ServiceSpec, errors: FieldErrors) -> None:
     """Check the cluster IPs and their families."""
     path, addresses = "spec.clusterIPs", [*spec.clusterIPs]
     if spec.clusterIP and not addresses:
@@ -98,7 +100,7 @@ def _validate_addresses(spec: core.ServiceSpec, errors: Faults) -> None:
     before = len(errors.causes)
     for index, address in enumerate(addresses):
         if index or address != HEADLESS:
-            errors.each_invalid(f"{path}[{index}]", address, names.ip(address))
+            errors.invalid_for_each(f"{path}[{index}]", address, names.ip(address))
         elif len(addresses) > 1:
             errors.invalid(path, addresses, "'None' must be the first and only value")
     if len(addresses) > 2:
@@ -107,7 +109,7 @@ def _validate_addresses(spec: core.ServiceSpec, errors: Faults) -> None:
         _validate_families(addresses, spec.ipFamilies, path, errors)
 
 
-def _validate_families(addresses: Sequence[str], families: Sequence[str], path: str, errors: Faults) -> None:
+def _validate_families(addresses: Sequence[str], families: Sequence[str], path: str, errors: FieldErrors) -> None:
     versions = [f"IPv{ipaddress.ip_address(address).version}" for address in addresses]
     if len({*versions}) < len(versions):
         errors.invalid(path, [*addresses], "may specify no more than one IP for each IP family")
@@ -117,7 +119,7 @@ def _validate_families(addresses: Sequence[str], families: Sequence[str], path: 
             errors.invalid(f"{path}[{index}]", address, message)
 
 
-def _validate_unique_ports(spec: core.ServiceSpec, errors: Faults) -> None:
+def _validate_unique_ports(spec: core.ServiceSpec, errors: FieldErrors) -> None:
     """Ports and node ports must be unique per protocol."""
     for index, port in enumerate(spec.ports):
         if port.nodePort and spec.type == "ClusterIP":
@@ -131,26 +133,26 @@ def _validate_unique_ports(spec: core.ServiceSpec, errors: Faults) -> None:
     for index, port in enumerate(spec.ports):
         if any((port.protocol, port.port) == (other.protocol, other.port) for other in spec.ports[:index]):
             port_json = f'{{"Name":"","Protocol":"{port.protocol}","AppProtocol":null,"Port":{port.port},"TargetPort":0'
-            errors.duplicate(f"spec.ports[{index}]", Shown(f'{port_json},"NodePort":0}}'))
+            errors.duplicate(f"spec.ports[{index}]", Verbatim(f'{port_json},"NodePort":0}}'))
 
 
-def _validate_load_balancer(spec: core.ServiceSpec, errors: Faults) -> None:
+def _validate_load_balancer(spec: core.ServiceSpec, errors: FieldErrors) -> None:
     is_load_balancer, path = spec.type == "LoadBalancer", "spec.LoadBalancerSourceRanges"
     if spec.loadBalancerSourceRanges and not is_load_balancer:
-        errors.forbidden(path, ONLY_BALANCED)
+        errors.forbidden(path, ONLY_LOAD_BALANCER)
     for index, text in enumerate(spec.loadBalancerSourceRanges):
-        errors.each_invalid(f"{path}[{index}]", text.strip(), names.first_cidr(text.strip()))
+        errors.invalid_for_each(f"{path}[{index}]", text.strip(), names.first_cidr(text.strip()))
     if spec.HasField("allocateLoadBalancerNodePorts") and not is_load_balancer:
-        errors.forbidden("spec.allocateLoadBalancerNodePorts", ONLY_BALANCED)
+        errors.forbidden("spec.allocateLoadBalancerNodePorts", ONLY_LOAD_BALANCER)
     if spec.HasField("loadBalancerClass"):
         if is_load_balancer:
             class_ = spec.loadBalancerClass
-            errors.each_invalid("spec.loadBalancerClass", class_, names.qualified(class_))
+            errors.invalid_for_each("spec.loadBalancerClass", class_, names.qualified(class_))
         else:
-            errors.forbidden("spec.loadBalancerClass", ONLY_BALANCED)
+            errors.forbidden("spec.loadBalancerClass", ONLY_LOAD_BALANCER)
 
 
-def _validate_policies(service: core.Service, errors: Faults) -> None:
+def _validate_policies(service: core.Service, errors: FieldErrors) -> None:
     """Check the traffic policies, the health check node port and the traffic distribution."""
     spec, path = service.spec, "spec.externalTrafficPolicy"
     if spec.type in NODE_PORTS or (spec.type == "ClusterIP" and spec.externalIPs):
@@ -158,8 +160,8 @@ def _validate_policies(service: core.Service, errors: Faults) -> None:
     elif spec.externalTrafficPolicy:
         errors.invalid(path, spec.externalTrafficPolicy, "may only be set for externally-accessible services")
     port = spec.healthCheckNodePort
-    if wants_health_port(service):
-        errors.each_invalid("spec.healthCheckNodePort", port, names.port(port))
+    if needs_health_port(service):
+        errors.invalid_for_each("spec.healthCheckNodePort", port, names.port(port))
     elif port:
         detail = "may only be set when `type` is 'LoadBalancer' and `externalTrafficPolicy` is 'Local'"
         errors.invalid("spec.healthCheckNodePort", port, detail)
@@ -169,12 +171,12 @@ def _validate_policies(service: core.Service, errors: Faults) -> None:
         errors.not_supported("spec.trafficDistribution", spec.trafficDistribution, DISTRIBUTIONS, in_order=True)
 
 
-def wants_health_port(service: core.Service) -> bool:
+def needs_health_port(service: core.Service) -> bool:
     """Whether load balancers must check each node for pods of the service, at its ``healthCheckNodePort``."""
     return service.spec.type == "LoadBalancer" and service.spec.externalTrafficPolicy == "Local"
 
 
-def validate_service_update(new: core.Service, old: core.Service, errors: Faults) -> None:
+def validate_service_update(new: core.Service, old: core.Service, errors: FieldErrors) -> None:
     """The addresses cannot change, unless the service becomes or was an ExternalName service."""
     types = {new.spec.type, old.spec.type}
     if "ExternalName" not in types:
@@ -184,7 +186,7 @@ def validate_service_update(new: core.Service, old: core.Service, errors: Faults
         if [*new.spec.ipFamilies][:1] != [*old.spec.ipFamilies][:1]:
             errors.invalid("spec.ipFamilies[0]", [*new.spec.ipFamilies], UNCHANGED)
     if types == {"LoadBalancer"}:
-        errors.fixed("loadBalancerClass", new.spec, old.spec, detail=UNCHANGED)
-    keeps_health_port = wants_health_port(new) and wants_health_port(old)
+        errors.immutable_field("loadBalancerClass", new.spec, old.spec, detail=UNCHANGED)
+    keeps_health_port = needs_health_port(new) and needs_health_port(old)
     if keeps_health_port and new.spec.healthCheckNodePort != old.spec.healthCheckNodePort:
         errors.forbidden("spec.healthCheckNodePort", "field is immutable")

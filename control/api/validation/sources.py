@@ -8,11 +8,11 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from control.api.validation import names
-from control.api.validation.faults import Faults
+from control.api.validation.faults import FieldErrors
 from protos.k8s import core_v1_pb2 as core
 
 HOST_PATHS = ("", "BlockDevice", "CharDevice", "Directory", "DirectoryOrCreate", "File", "FileOrCreate", "Socket")
-NEEDED = {
+REQUIRED_FIELDS = {
     "awsElasticBlockStore": ("volumeID",),
     "azureFile": ("secretName", "shareName"),
     "cephfs": ("monitors",),
@@ -41,11 +41,11 @@ ISCSI_NAMES = {"iqn": r"iqn\.\d{4}-\d{2}\.([a-zA-Z0-9-.]+)(:[^,;*&$|\s]+)", "eui
 ISCSI_NAMES["naa"] = "naa.[a-zA-Z0-9]{32}"
 CACHING, DISK_KINDS = ("None", "ReadOnly", "ReadWrite"), ("Dedicated", "Managed", "Shared")
 
-Check = Callable[[Any, str, Faults], None]
+Check = Callable[[Any, str, FieldErrors], None]
 
 
 def validate_sources(
-    sources: Any, order: Sequence[str], path: str, errors: Faults, extra_checks: dict[str, Check] | None = None
+    sources: Any, order: Sequence[str], path: str, errors: FieldErrors, extra_checks: dict[str, Check] | None = None
 ) -> str:
     """Check that there is exactly one source, and validate it. Returns its name.
 
@@ -65,36 +65,36 @@ def validate_sources(
     return present[0] if present else ""
 
 
-def _validate_required(source: Any, name: str, path: str, errors: Faults) -> None:
-    for field in NEEDED.get(name, ()):
+def _validate_required(source: Any, name: str, path: str, errors: FieldErrors) -> None:
+    for field in REQUIRED_FIELDS.get(name, ()):
         if not getattr(source, field):
             errors.required(f"{path}.{field}")
 
 
-def _check_host_path(source: core.HostPathVolumeSource, path: str, errors: Faults) -> None:
-    errors.each_invalid(f"{path}.path", source.path, names.no_backsteps(source.path))
+def _check_host_path(source: core.HostPathVolumeSource, path: str, errors: FieldErrors) -> None:
+    errors.invalid_for_each(f"{path}.path", source.path, names.no_backsteps(source.path))
     errors.one_of(f"{path}.type", source.type, HOST_PATHS, required=False)
 
 
-def _check_local(source: core.LocalVolumeSource, path: str, errors: Faults) -> None:
-    errors.each_invalid(f"{path}.path", source.path, names.no_backsteps(source.path))
+def _check_local(source: core.LocalVolumeSource, path: str, errors: FieldErrors) -> None:
+    errors.invalid_for_each(f"{path}.path", source.path, names.no_backsteps(source.path))
 
 
-def _check_repository(source: core.GitRepoVolumeSource, path: str, errors: Faults) -> None:
-    errors.each_invalid(f"{path}.directory", source.directory, names.relative_path(source.directory))
+def _check_repository(source: core.GitRepoVolumeSource, path: str, errors: FieldErrors) -> None:
+    errors.invalid_for_each(f"{path}.directory", source.directory, names.relative_path(source.directory))
 
 
-def _check_disk(source: Any, path: str, errors: Faults) -> None:
+def _check_disk(source: Any, path: str, errors: FieldErrors) -> None:
     if not 0 <= source.partition <= 255:
         errors.invalid(f"{path}.partition", source.partition, "must be between 1 and 255, inclusive")
 
 
-def _check_nfs(source: core.NFSVolumeSource, path: str, errors: Faults) -> None:
+def _check_nfs(source: core.NFSVolumeSource, path: str, errors: FieldErrors) -> None:
     if not source.path.startswith("/"):
         errors.invalid(f"{path}.path", source.path, "must be an absolute path")
 
 
-def _check_iscsi(source: Any, path: str, errors: Faults) -> None:
+def _check_iscsi(source: Any, path: str, errors: FieldErrors) -> None:
     for field, error_field in (("iqn", "iqn"), ("initiatorName", "initiatorname")):
         name = getattr(source, field)
         if name and name[:3] not in ISCSI_NAMES:
@@ -102,12 +102,12 @@ def _check_iscsi(source: Any, path: str, errors: Faults) -> None:
         elif name and not re.fullmatch(ISCSI_NAMES[name[:3]], name):
             errors.invalid(f"{path}.{error_field}", name, "must be valid format")
         if field == "iqn":
-            errors.each_invalid(f"{path}.lun", source.lun, names.in_range(source.lun, 0, 255))
+            errors.invalid_for_each(f"{path}.lun", source.lun, names.in_range(source.lun, 0, 255))
             if (source.chapAuthDiscovery or source.chapAuthSession) and not source.HasField("secretRef"):
                 errors.required(f"{path}.secretRef")
 
 
-def _check_fibre_channel(source: core.FCVolumeSource, path: str, errors: Faults) -> None:
+def _check_fibre_channel(source: core.FCVolumeSource, path: str, errors: FieldErrors) -> None:
     at = f"{path}.targetWWNs"
     if not source.targetWWNs and not source.wwids:
         errors.required(at, "must specify either targetWWNs or wwids, but not both")
@@ -116,10 +116,10 @@ def _check_fibre_channel(source: core.FCVolumeSource, path: str, errors: Faults)
     if source.targetWWNs and not source.HasField("lun"):
         errors.required(f"{path}.lun", "lun is required if targetWWNs is specified")
     elif source.targetWWNs:
-        errors.each_invalid(f"{path}.lun", source.lun, names.in_range(source.lun, 0, 255))
+        errors.invalid_for_each(f"{path}.lun", source.lun, names.in_range(source.lun, 0, 255))
 
 
-def _check_flocker(source: core.FlockerVolumeSource, path: str, errors: Faults) -> None:
+def _check_flocker(source: core.FlockerVolumeSource, path: str, errors: FieldErrors) -> None:
     if not source.datasetName and not source.datasetUUID:
         errors.required(path, "one of datasetName and datasetUUID is required")
     if source.datasetName and source.datasetUUID:
@@ -128,7 +128,7 @@ def _check_flocker(source: core.FlockerVolumeSource, path: str, errors: Faults) 
         errors.invalid(f"{path}.datasetName", source.datasetName, "must not contain '/'")
 
 
-def _check_quobyte(source: core.QuobyteVolumeSource, path: str, errors: Faults) -> None:
+def _check_quobyte(source: core.QuobyteVolumeSource, path: str, errors: FieldErrors) -> None:
     message = "must be a host:port pair or multiple pairs separated by commas"
     if not source.registry:
         errors.required(f"{path}.registry", message)
@@ -138,13 +138,13 @@ def _check_quobyte(source: core.QuobyteVolumeSource, path: str, errors: Faults) 
         errors.required(f"{path}.volume")
 
 
-def _check_flex_volume(source: Any, path: str, errors: Faults) -> None:
+def _check_flex_volume(source: Any, path: str, errors: FieldErrors) -> None:
     for key in source.options:
         if f".{key.partition('/')[0].lower()}".endswith((".kubernetes.io", ".k8s.io")):
             errors.invalid(f"{path}.options[{key}]", key, "kubernetes.io and k8s.io namespaces are reserved")
 
 
-def _check_azure_disk(source: core.AzureDiskVolumeSource, path: str, errors: Faults) -> None:
+def _check_azure_disk(source: core.AzureDiskVolumeSource, path: str, errors: FieldErrors) -> None:
     for field in ("diskName", "diskURI"):
         if not getattr(source, field):
             errors.required(f"{path}.{field}")
@@ -158,22 +158,22 @@ def _check_azure_disk(source: core.AzureDiskVolumeSource, path: str, errors: Fau
         errors.not_supported(f"{path}.diskURI", source.diskURI, [group if is_managed else blob])
 
 
-def _check_storageos(source: Any, path: str, errors: Faults) -> None:
+def _check_storageos(source: Any, path: str, errors: FieldErrors) -> None:
     for field in ("volumeName", "volumeNamespace"):
         if getattr(source, field):
-            errors.each_invalid(f"{path}.{field}", getattr(source, field), names.dns_label(getattr(source, field)))
+            errors.invalid_for_each(f"{path}.{field}", getattr(source, field), names.dns_label(getattr(source, field)))
 
 
-def validate_driver(name: str, path: str, errors: Faults) -> None:
+def validate_driver(name: str, path: str, errors: FieldErrors) -> None:
     """Check the name of a CSI driver."""
     if not name:
         errors.required(path)
     if len(name) > DRIVER_MAX:
         errors.too_long(path, DRIVER_MAX)
-    errors.each_invalid(path, name, names.dns_subdomain(name.lower()))
+    errors.invalid_for_each(path, name, names.dns_subdomain(name.lower()))
 
 
-def check_csi_volume(source: core.CSIPersistentVolumeSource, path: str, errors: Faults) -> None:
+def check_csi_volume(source: core.CSIPersistentVolumeSource, path: str, errors: FieldErrors) -> None:
     """Check a persistent volume of a CSI driver, and the secrets that it names."""
     validate_driver(source.driver, f"{path}.driver", errors)
     if not source.volumeHandle:
@@ -186,7 +186,7 @@ def check_csi_volume(source: core.CSIPersistentVolumeSource, path: str, errors: 
                 if not value:
                     errors.required(at)
                 else:
-                    errors.each_invalid(at, value, rule(value))
+                    errors.invalid_for_each(at, value, rule(value))
 
 
 CHECKS: dict[str, Check] = {

@@ -6,7 +6,7 @@ from typing import Any
 from control.api.validation import names
 from control.api.validation.amounts import is_native, validate_amount, validate_resource, value_of
 from control.api.validation.conditions import validate_conditions
-from control.api.validation.faults import Faults
+from control.api.validation.faults import FieldErrors
 from protos.k8s import apps_v1_pb2 as apps
 from protos.k8s import autoscaling_v2_pb2 as autoscaling
 from protos.k8s import core_v1_pb2 as core
@@ -26,7 +26,7 @@ EXPANSIONS = (
 # -- workloads ---------------------------------------------------------------------------------------------------
 
 
-def validate_deployment_status(new: apps.Deployment, old: apps.Deployment, errors: Faults) -> None:
+def validate_deployment_status(new: apps.Deployment, old: apps.Deployment, errors: FieldErrors) -> None:
     """Check the pod counts, and that the collision count does not decrease."""
     subsets = ("updatedReplicas", "readyReplicas", "availableReplicas")
     others = ("unavailableReplicas", "terminatingReplicas", "collisionCount")
@@ -35,7 +35,7 @@ def validate_deployment_status(new: apps.Deployment, old: apps.Deployment, error
     _validate_collisions(new, old, errors)
 
 
-def validate_replicas_status(new: Any, old: Any, errors: Faults) -> None:
+def validate_replicas_status(new: Any, old: Any, errors: FieldErrors) -> None:
     """Check the counts of pods of a ReplicaSet or ReplicationController."""
     subsets, others = ("fullyLabeledReplicas", "readyReplicas", "availableReplicas"), ["observedGeneration"]
     if isinstance(new, apps.ReplicaSet):
@@ -44,7 +44,7 @@ def validate_replicas_status(new: Any, old: Any, errors: Faults) -> None:
     _validate_subsets(new.status, subsets, errors)
 
 
-def validate_stateful_set_status(new: apps.StatefulSet, old: apps.StatefulSet, errors: Faults) -> None:
+def validate_stateful_set_status(new: apps.StatefulSet, old: apps.StatefulSet, errors: FieldErrors) -> None:
     """Check the pod counts, and that the collision count does not decrease."""
     subsets = ("readyReplicas", "currentReplicas", "updatedReplicas", "availableReplicas")
     _validate_counts(new.status, ("replicas", *subsets, "observedGeneration", "collisionCount"), errors)
@@ -52,7 +52,7 @@ def validate_stateful_set_status(new: apps.StatefulSet, old: apps.StatefulSet, e
     _validate_collisions(new, old, errors)
 
 
-def validate_daemon_set_status(new: apps.DaemonSet, old: apps.DaemonSet, errors: Faults) -> None:
+def validate_daemon_set_status(new: apps.DaemonSet, old: apps.DaemonSet, errors: FieldErrors) -> None:
     """Check the node counts, and that the collision count does not decrease."""
     scheduled = ("currentNumberScheduled", "numberMisscheduled", "desiredNumberScheduled", "numberReady")
     states = ("updatedNumberScheduled", "numberAvailable", "numberUnavailable", "collisionCount")
@@ -61,24 +61,26 @@ def validate_daemon_set_status(new: apps.DaemonSet, old: apps.DaemonSet, errors:
 
 
 def validate_autoscaler_status(
-    new: autoscaling.HorizontalPodAutoscaler, old: autoscaling.HorizontalPodAutoscaler, errors: Faults
+    new: autoscaling.HorizontalPodAutoscaler, old: autoscaling.HorizontalPodAutoscaler, errors: FieldErrors
 ) -> None:
     """Check the counts of pods."""
     _validate_counts(new.status, ("currentReplicas", "desiredReplicas"), errors)
 
 
-def validate_budget_status(new: policy.PodDisruptionBudget, old: policy.PodDisruptionBudget, errors: Faults) -> None:
+def validate_budget_status(
+    new: policy.PodDisruptionBudget, old: policy.PodDisruptionBudget, errors: FieldErrors
+) -> None:
     """Check the conditions and the counts of pods."""
     validate_conditions(new.status.conditions, errors)
     _validate_counts(new.status, ("disruptionsAllowed", "currentHealthy", "desiredHealthy", "expectedPods"), errors)
 
 
-def _validate_counts(status: Any, fields: Iterable[str], errors: Faults) -> None:
+def _validate_counts(status: Any, fields: Iterable[str], errors: FieldErrors) -> None:
     for name in fields:
         errors.at_least(f"status.{name}", getattr(status, name), 0)
 
 
-def _validate_subsets(status: Any, fields: Iterable[str], errors: Faults, ready: str = "readyReplicas") -> None:
+def _validate_subsets(status: Any, fields: Iterable[str], errors: FieldErrors, ready: str = "readyReplicas") -> None:
     """No field may exceed ``replicas``, and available replicas must be ready. ``ready`` is the name in the error."""
     for name in fields:
         count = getattr(status, name)
@@ -88,7 +90,7 @@ def _validate_subsets(status: Any, fields: Iterable[str], errors: Faults, ready:
         errors.invalid("status.availableReplicas", status.availableReplicas, f"cannot be greater than {ready}")
 
 
-def _validate_collisions(new: Any, old: Any, errors: Faults) -> None:
+def _validate_collisions(new: Any, old: Any, errors: FieldErrors) -> None:
     if old.status.HasField("collisionCount") and new.status.collisionCount < old.status.collisionCount:
         errors.invalid("status.collisionCount", new.status.collisionCount, "cannot be decremented")
 
@@ -96,7 +98,7 @@ def _validate_collisions(new: Any, old: Any, errors: Faults) -> None:
 # -- amounts -----------------------------------------------------------------------------------------------------
 
 
-def validate_quota_status(new: core.ResourceQuota, old: core.ResourceQuota, errors: Faults) -> None:
+def validate_quota_status(new: core.ResourceQuota, old: core.ResourceQuota, errors: FieldErrors) -> None:
     """Check names and amounts of the resources."""
     for field in ("hard", "used"):
         for name, amount in sorted(getattr(new.status, field).items()):
@@ -105,7 +107,9 @@ def validate_quota_status(new: core.ResourceQuota, old: core.ResourceQuota, erro
             validate_amount(name, amount, path, errors)
 
 
-def validate_claim_status(new: core.PersistentVolumeClaim, old: core.PersistentVolumeClaim, errors: Faults) -> None:
+def validate_claim_status(
+    new: core.PersistentVolumeClaim, old: core.PersistentVolumeClaim, errors: FieldErrors
+) -> None:
     """Check the capacity, and the state of an expansion."""
     status = new.status
     for name, amount in sorted(status.capacity.items()):
@@ -120,17 +124,17 @@ def validate_claim_status(new: core.PersistentVolumeClaim, old: core.PersistentV
             _validate_capacity(amount, f"status.allocatedResources[{name}]", errors)
 
 
-def _validate_claim_resource(name: str, path: str, errors: Faults) -> bool:
+def _validate_claim_resource(name: str, path: str, errors: FieldErrors) -> bool:
     """Check a resource name in a claim's status: ``storage``, or a name with a third-party domain."""
     problems = names.qualified(name)
-    errors.each_invalid(path, name, problems)
+    errors.invalid_for_each(path, name, problems)
     is_unknown = not problems and is_native(name) and name != "storage"
     if is_unknown:
         errors.not_supported(path, name, ("storage",))
     return not problems and not is_unknown
 
 
-def _validate_capacity(amount: Any, path: str, errors: Faults) -> None:
+def _validate_capacity(amount: Any, path: str, errors: FieldErrors) -> None:
     value = value_of(amount, path, errors)
     if value < 0:
         errors.invalid(path, -int(-value), "must be a valid resource quantity")
@@ -139,7 +143,7 @@ def _validate_capacity(amount: Any, path: str, errors: Faults) -> None:
 # -- addresses ---------------------------------------------------------------------------------------------------
 
 
-def validate_service_status(new: core.Service, old: core.Service, errors: Faults) -> None:
+def validate_service_status(new: core.Service, old: core.Service, errors: FieldErrors) -> None:
     """Only services of type LoadBalancer can have load balancer addresses."""
     entries = new.status.loadBalancer.ingress
     if new.spec.type != "LoadBalancer" and entries:
@@ -157,7 +161,7 @@ def validate_service_status(new: core.Service, old: core.Service, errors: Faults
         _validate_host(entry, path, errors)
 
 
-def validate_ingress_status(new: Ingress, old: Ingress, errors: Faults) -> None:
+def validate_ingress_status(new: Ingress, old: Ingress, errors: FieldErrors) -> None:
     """Check the addresses."""
     before = [old_entry.ip for old_entry in old.status.loadBalancer.ingress]
     for index, entry in enumerate(new.status.loadBalancer.ingress):
@@ -166,22 +170,22 @@ def validate_ingress_status(new: Ingress, old: Ingress, errors: Faults) -> None:
         _validate_host(entry, path, errors)
 
 
-def _validate_ip(entry: Any, before: Sequence[str], path: str, errors: Faults) -> None:
+def _validate_ip(entry: Any, before: Sequence[str], path: str, errors: FieldErrors) -> None:
     if entry.ip and entry.ip not in before:
-        errors.each_invalid(f"{path}.ip", entry.ip, names.ip(entry.ip))
+        errors.invalid_for_each(f"{path}.ip", entry.ip, names.ip(entry.ip))
 
 
-def _validate_host(entry: Any, path: str, errors: Faults) -> None:
+def _validate_host(entry: Any, path: str, errors: FieldErrors) -> None:
     if entry.hostname:
-        errors.each_invalid(f"{path}.hostname", entry.hostname, names.dns_subdomain(entry.hostname))
-        if names.address_of(entry.hostname) is not None:
+        errors.invalid_for_each(f"{path}.hostname", entry.hostname, names.dns_subdomain(entry.hostname))
+        if names.parse_address(entry.hostname) is not None:
             errors.invalid(f"{path}.hostname", entry.hostname, "must be a DNS name, not an IP address")
 
 
 # -- others ------------------------------------------------------------------------------------------------------
 
 
-def validate_namespace_status(new: core.Namespace, old: core.Namespace, errors: Faults) -> None:
+def validate_namespace_status(new: core.Namespace, old: core.Namespace, errors: FieldErrors) -> None:
     """The phase must reflect whether the namespace is being deleted."""
     is_deleting = new.metadata.HasField("deletionTimestamp")
     expected = "Terminating" if is_deleting else "Active"
@@ -190,7 +194,7 @@ def validate_namespace_status(new: core.Namespace, old: core.Namespace, errors: 
         errors.invalid("status.Phase", new.status.phase, message)
 
 
-def validate_policy_status(new: Any, old: Any, errors: Faults) -> None:
+def validate_policy_status(new: Any, old: Any, errors: FieldErrors) -> None:
     """Check the conditions, and the warnings about the expressions."""
     for index, warning in enumerate(new.status.typeChecking.expressionWarnings):
         path = f"status.typeChecking.expressionWarnings[{index}]"

@@ -6,7 +6,7 @@ from control.api import meta
 from control.api.validation import names
 from control.api.validation.amounts import validate_positive
 from control.api.validation.claims import VOLUME_MODES, validate_class, validate_modes
-from control.api.validation.faults import NULL, Faults
+from control.api.validation.faults import NULL, FieldErrors
 from control.api.validation.placement import validate_node_selector
 from control.api.validation.sources import check_csi_volume, validate_sources
 from protos.k8s import core_v1_pb2 as core
@@ -41,7 +41,7 @@ BINDING_MODES = ("Immediate", "WaitForFirstConsumer")
 PARAMETERS_MAX, PARAMETERS_BYTES_MAX = 512, 256 << 10
 
 
-def validate_volume(volume: core.PersistentVolume, errors: Faults) -> None:
+def validate_volume(volume: core.PersistentVolume, errors: FieldErrors) -> None:
     """Check the access modes, capacity, reclaim policy, node affinity, source, classes and volume mode."""
     spec = volume.spec
     if not spec.accessModes:
@@ -67,7 +67,7 @@ def validate_volume(volume: core.PersistentVolume, errors: Faults) -> None:
     _validate_attributes(spec, errors)
 
 
-def _validate_capacity(spec: core.PersistentVolumeSpec, errors: Faults) -> None:
+def _validate_capacity(spec: core.PersistentVolumeSpec, errors: FieldErrors) -> None:
     if not spec.capacity:
         errors.required("spec.capacity")
     if [*spec.capacity] != ["storage"]:
@@ -77,7 +77,7 @@ def _validate_capacity(spec: core.PersistentVolumeSpec, errors: Faults) -> None:
         validate_positive(amount, f"spec.capacity[{name}]", errors)
 
 
-def _validate_attributes(spec: core.PersistentVolumeSpec, errors: Faults) -> None:
+def _validate_attributes(spec: core.PersistentVolumeSpec, errors: FieldErrors) -> None:
     if not spec.HasField("volumeAttributesClassName"):
         return
     if not spec.volumeAttributesClassName:
@@ -87,7 +87,7 @@ def _validate_attributes(spec: core.PersistentVolumeSpec, errors: Faults) -> Non
         errors.required("spec.csi", "has to be specified when using volumeAttributesClassName")
 
 
-def validate_volume_update(new: core.PersistentVolume, old: core.PersistentVolume, errors: Faults) -> None:
+def validate_volume_update(new: core.PersistentVolume, old: core.PersistentVolume, errors: FieldErrors) -> None:
     """The source, volume mode and node affinity of a volume cannot change."""
     after, before = (meta.copy_of(volume.spec.persistentVolumeSource) for volume in (new, old))
     if before.HasField("csi") and not before.csi.HasField("controllerExpandSecretRef"):
@@ -100,13 +100,13 @@ def validate_volume_update(new: core.PersistentVolume, old: core.PersistentVolum
         errors.invalid("nodeAffinity", None, "field is immutable, except for updating from beta label to GA")
 
 
-def validate_storage_class(storage_class: StorageClass, errors: Faults) -> None:
+def validate_storage_class(storage_class: StorageClass, errors: FieldErrors) -> None:
     """Check the provisioner, its parameters, the reclaim policy, the binding mode and the topologies."""
     if not storage_class.provisioner:
         errors.required("provisioner")
     else:
         provisioner = storage_class.provisioner.lower()
-        errors.each_invalid("provisioner", provisioner, names.qualified(provisioner))
+        errors.invalid_for_each("provisioner", provisioner, names.qualified(provisioner))
     parameters = storage_class.parameters
     if len(parameters) > PARAMETERS_MAX:
         errors.too_long("parameters", PARAMETERS_MAX)
@@ -120,7 +120,7 @@ def validate_storage_class(storage_class: StorageClass, errors: Faults) -> None:
     _validate_topologies(storage_class, errors)
 
 
-def _validate_topologies(storage_class: StorageClass, errors: Faults) -> None:
+def _validate_topologies(storage_class: StorageClass, errors: FieldErrors) -> None:
     seen: list[dict[str, set[str]]] = []
     for index, term in enumerate(storage_class.allowedTopologies):
         path, labels = f"allowedTopologies[{index}].matchLabelExpressions", {}
@@ -131,7 +131,7 @@ def _validate_topologies(storage_class: StorageClass, errors: Faults) -> None:
             for position, value in enumerate(requirement.values):
                 if value in requirement.values[:position]:
                     errors.duplicate(f"{at}.values[{position}]", value)
-            errors.each_invalid(f"{at}.key", requirement.key, names.qualified(requirement.key))
+            errors.invalid_for_each(f"{at}.key", requirement.key, names.qualified(requirement.key))
             if requirement.key in labels:
                 errors.duplicate(f"{at}.key", requirement.key)
             labels[requirement.key] = {*requirement.values}
@@ -140,7 +140,7 @@ def _validate_topologies(storage_class: StorageClass, errors: Faults) -> None:
         seen.append(labels)
 
 
-def validate_storage_class_update(new: StorageClass, old: StorageClass, errors: Faults) -> None:
+def validate_storage_class_update(new: StorageClass, old: StorageClass, errors: FieldErrors) -> None:
     """The fields that control provisioning cannot change, because existing claims rely on them."""
     if dict(new.parameters) != dict(old.parameters):
         errors.invalid("parameters", dict(sorted(new.parameters.items())) or NULL, "field is immutable")

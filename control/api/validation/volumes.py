@@ -5,7 +5,7 @@ from typing import Any
 
 from control.api.validation import names
 from control.api.validation.claims import validate_claim_template
-from control.api.validation.faults import Faults
+from control.api.validation.faults import FieldErrors
 from control.api.validation.objectmeta import validate_selector
 from control.api.validation.references import IN_VOLUMES, validate_field_ref, validate_resource_ref
 from control.api.validation.sources import Check, validate_driver, validate_sources
@@ -49,7 +49,7 @@ PULL_POLICIES = ("Always", "IfNotPresent", "Never")
 
 
 def validate_volumes(
-    volumes: Sequence[core.Volume], path: str, errors: Faults, pod_name: str = ""
+    volumes: Sequence[core.Volume], path: str, errors: FieldErrors, pod_name: str = ""
 ) -> dict[str, core.VolumeSource]:
     """Each volume must have a unique name and exactly one source. Returns the valid volumes.
 
@@ -64,61 +64,61 @@ def validate_volumes(
         if source.HasField("ephemeral") and pod_name and volume.name:
             claim = f"{pod_name}-{volume.name}"
             messages = [f'PVC name "{claim}": {problem}' for problem in names.dns_subdomain(claim)]
-            errors.each_invalid(f"{at}.name", volume.name, messages)
+            errors.invalid_for_each(f"{at}.name", volume.name, messages)
         errors.unique_name(f"{at}.name", volume.name, names.dns_label, {*valid})
         if len(errors.causes) == before:
             valid[volume.name] = source
         if pod_name and source.persistentVolumeClaim.claimName in created:
             messages = ["must not reference a PVC that gets created for an ephemeral volume"]
-            errors.each_invalid(
+            errors.invalid_for_each(
                 f"{at}.persistentVolumeClaim.claimName", source.persistentVolumeClaim.claimName, messages
             )
     return valid
 
 
-def _check_empty_dir(source: core.EmptyDirVolumeSource, path: str, errors: Faults) -> None:
+def _check_empty_dir(source: core.EmptyDirVolumeSource, path: str, errors: FieldErrors) -> None:
     if source.sizeLimit.string.startswith("-"):
         errors.forbidden(f"{path}.sizeLimit", "SizeLimit field must be a valid resource quantity")
 
 
-def _check_secret(source: core.SecretVolumeSource, path: str, errors: Faults) -> None:
+def _check_secret(source: core.SecretVolumeSource, path: str, errors: FieldErrors) -> None:
     if not source.secretName:
         errors.required(f"{path}.secretName")
     _validate_mode(source, "defaultMode", path, errors)
     _validate_items(source.items, path, errors)
 
 
-def _check_config_map(source: core.ConfigMapVolumeSource, path: str, errors: Faults) -> None:
+def _check_config_map(source: core.ConfigMapVolumeSource, path: str, errors: FieldErrors) -> None:
     if not source.localObjectReference.name:
         errors.required(f"{path}.name")
     _validate_mode(source, "defaultMode", path, errors)
     _validate_items(source.items, path, errors)
 
 
-def _check_downward(source: core.DownwardAPIVolumeSource, path: str, errors: Faults) -> None:
+def _check_downward(source: core.DownwardAPIVolumeSource, path: str, errors: FieldErrors) -> None:
     _validate_mode(source, "defaultMode", path, errors)
     for file in source.items:
         _validate_downward(file, path, errors)
 
 
-def _check_driver(source: core.CSIVolumeSource, path: str, errors: Faults) -> None:
+def _check_driver(source: core.CSIVolumeSource, path: str, errors: FieldErrors) -> None:
     validate_driver(source.driver, f"{path}.driver", errors)
     if source.HasField("nodePublishSecretRef"):
         name = source.nodePublishSecretRef.name
         if not name:
             errors.required(f"{path}.nodePublishSecretRef.name")
         else:
-            errors.each_invalid(f"{path}.name", name, names.dns_subdomain(name))
+            errors.invalid_for_each(f"{path}.name", name, names.dns_subdomain(name))
 
 
-def _check_ephemeral(source: core.EphemeralVolumeSource, path: str, errors: Faults) -> None:
+def _check_ephemeral(source: core.EphemeralVolumeSource, path: str, errors: FieldErrors) -> None:
     if not source.HasField("volumeClaimTemplate"):
         errors.required(f"{path}.volumeClaimTemplate")
     else:
         validate_claim_template(source.volumeClaimTemplate, f"{path}.volumeClaimTemplate", errors)
 
 
-def _check_image(source: core.ImageVolumeSource, path: str, errors: Faults) -> None:
+def _check_image(source: core.ImageVolumeSource, path: str, errors: FieldErrors) -> None:
     if not source.reference:
         errors.required(f"{path}.reference")
     errors.one_of(f"{path}.pullPolicy", source.pullPolicy, PULL_POLICIES)
@@ -127,7 +127,7 @@ def _check_image(source: core.ImageVolumeSource, path: str, errors: Faults) -> N
 # -- files -------------------------------------------------------------------------------------------------------
 
 
-def _validate_items(items: Sequence[core.KeyToPath], path: str, errors: Faults) -> None:
+def _validate_items(items: Sequence[core.KeyToPath], path: str, errors: FieldErrors) -> None:
     for index, item in enumerate(items):
         at = f"{path}.items[{index}]"
         if not item.key:
@@ -136,19 +136,19 @@ def _validate_items(items: Sequence[core.KeyToPath], path: str, errors: Faults) 
         _validate_mode(item, "mode", at, errors)
 
 
-def _validate_path(text: str, path: str, errors: Faults) -> None:
+def _validate_path(text: str, path: str, errors: FieldErrors) -> None:
     if not text:
         errors.required(f"{path}.path")
-    errors.each_invalid(f"{path}.path", text, names.file_path(text))
+    errors.invalid_for_each(f"{path}.path", text, names.file_path(text))
 
 
-def _validate_mode(source: Any, name: str, path: str, errors: Faults) -> None:
+def _validate_mode(source: Any, name: str, path: str, errors: FieldErrors) -> None:
     if source.HasField(name) and not 0 <= getattr(source, name) <= MODE_MAX:
         message = "must be a number between 0 and 0777 (octal), both inclusive"
         errors.invalid(f"{path}.{name}", getattr(source, name), message)
 
 
-def _validate_downward(file: core.DownwardAPIVolumeFile, path: str, errors: Faults) -> None:
+def _validate_downward(file: core.DownwardAPIVolumeFile, path: str, errors: FieldErrors) -> None:
     _validate_path(file.path, path, errors)
     if file.HasField("fieldRef"):
         validate_field_ref(file.fieldRef, f"{path}.fieldRef", IN_VOLUMES, errors)
@@ -164,7 +164,7 @@ def _validate_downward(file: core.DownwardAPIVolumeFile, path: str, errors: Faul
 # -- projected volumes -------------------------------------------------------------------------------------------
 
 
-def _check_projected(source: core.ProjectedVolumeSource, path: str, errors: Faults) -> None:
+def _check_projected(source: core.ProjectedVolumeSource, path: str, errors: FieldErrors) -> None:
     _validate_mode(source, "defaultMode", path, errors)
     paths: set[str] = set()
     for index, projection in enumerate(source.sources):
@@ -172,7 +172,7 @@ def _check_projected(source: core.ProjectedVolumeSource, path: str, errors: Faul
 
 
 def _validate_projection(
-    projection: core.VolumeProjection, path: str, volume: str, paths: set[str], errors: Faults
+    projection: core.VolumeProjection, path: str, volume: str, paths: set[str], errors: FieldErrors
 ) -> None:
     """Check one source of the projected volume at the path ``volume``. ``paths`` holds its file paths so far."""
     for name in ("secret", "configMap"):
@@ -194,14 +194,14 @@ def _validate_projection(
         errors.forbidden(path, "may not specify more than 1 volume type per source")
 
 
-def _check_unique_path(path: str, value: str, volume: str, paths: set[str], errors: Faults) -> None:
+def _check_unique_path(path: str, value: str, volume: str, paths: set[str], errors: FieldErrors) -> None:
     """Record the path of a file, and report it if it is a duplicate."""
     if path and path in paths:
         errors.invalid(volume, value, "conflicting duplicate paths")
     paths.add(path)
 
 
-def _validate_token(token: core.ServiceAccountTokenProjection, path: str, volume: str, errors: Faults) -> None:
+def _validate_token(token: core.ServiceAccountTokenProjection, path: str, volume: str, errors: FieldErrors) -> None:
     at = f"{path}.serviceAccountToken.expirationSeconds"
     if token.expirationSeconds < TOKEN_S_MIN:
         errors.invalid(at, token.expirationSeconds, "may not specify a duration less than 10 minutes")
@@ -210,10 +210,10 @@ def _validate_token(token: core.ServiceAccountTokenProjection, path: str, volume
     if not token.path:
         errors.required(f"{volume}.path")
     else:
-        errors.each_invalid(f"{volume}.path", token.path, names.file_path(token.path))
+        errors.invalid_for_each(f"{volume}.path", token.path, names.file_path(token.path))
 
 
-def _validate_bundle(bundle: core.ClusterTrustBundleProjection, path: str, errors: Faults) -> None:
+def _validate_bundle(bundle: core.ClusterTrustBundleProjection, path: str, errors: FieldErrors) -> None:
     if bundle.HasField("name") == bundle.HasField("signerName"):
         if bundle.HasField("name"):
             errors.invalid(path, None, "only one of name and signerName may be used")

@@ -5,7 +5,7 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from control.api.validation import names
-from control.api.validation.faults import Faults
+from control.api.validation.faults import FieldErrors
 from control.api.validation.objectmeta import validate_selector
 from protos.k8s.admissionregistration_v1_pb2 import (
     MatchCondition,
@@ -22,17 +22,17 @@ TIMEOUT_S_MAX = 30
 CONDITIONS_MAX = 64
 
 
-def validate_validating_webhooks(configuration: ValidatingWebhookConfiguration, errors: Faults) -> None:
+def validate_validating_webhooks(configuration: ValidatingWebhookConfiguration, errors: FieldErrors) -> None:
     """Check every webhook."""
     _validate_webhooks(configuration.Webhooks, errors)
 
 
-def validate_mutating_webhooks(configuration: MutatingWebhookConfiguration, errors: Faults) -> None:
+def validate_mutating_webhooks(configuration: MutatingWebhookConfiguration, errors: FieldErrors) -> None:
     """Check every webhook, including its reinvocation policy."""
     _validate_webhooks(configuration.Webhooks, errors)
 
 
-def _validate_webhooks(hooks: Iterable[Any], errors: Faults) -> None:
+def _validate_webhooks(hooks: Iterable[Any], errors: FieldErrors) -> None:
     seen: set[str] = set()
     for index, hook in enumerate(hooks):
         path = f"webhooks[{index}]"
@@ -59,7 +59,7 @@ def _validate_webhooks(hooks: Iterable[Any], errors: Faults) -> None:
         seen.add(hook.name)
 
 
-def _validate_name(name: str, path: str, errors: Faults) -> None:
+def _validate_name(name: str, path: str, errors: FieldErrors) -> None:
     if not name:
         errors.required(path)
     elif problems := [*names.dns_subdomain(name)]:
@@ -68,20 +68,20 @@ def _validate_name(name: str, path: str, errors: Faults) -> None:
         errors.invalid(path, name, "should be a domain with at least three segments separated by dots")
 
 
-def _validate_reviews(versions: Sequence[str], path: str, errors: Faults) -> None:
+def _validate_reviews(versions: Sequence[str], path: str, errors: FieldErrors) -> None:
     if not versions:
         errors.required(path, f"must specify one of {', '.join(REVIEWS)}")
         return
     for index, version in enumerate(versions):
         is_duplicate = version in versions[:index]
-        errors.each_invalid(
+        errors.invalid_for_each(
             f"{path}[{index}]", version, ["duplicate version"] if is_duplicate else names.dns_1035(version)
         )
     if not {*versions} & {*REVIEWS}:
         errors.invalid(path, [*versions], f"must include at least one of {', '.join(REVIEWS)}")
 
 
-def validate_client(client: Any, path: str, errors: Faults) -> None:
+def validate_client(client: Any, path: str, errors: FieldErrors) -> None:
     """Check how a webhook is reached: a WebhookClientConfig of any group."""
     if client.HasField("url") == client.HasField("service"):
         errors.required(path, "exactly one of url or service is required")
@@ -95,10 +95,10 @@ def validate_client(client: Any, path: str, errors: Faults) -> None:
         if not 1 <= port <= 65535:
             message = "port is not valid: must be between 1 and 65535, inclusive"
             errors.invalid(f"{path}.service.port", port, message)
-        errors.each_invalid(f"{path}.service.path", client.service.path, _path_errors(client.service.path))
+        errors.invalid_for_each(f"{path}.service.path", client.service.path, _path_errors(client.service.path))
 
 
-def _validate_url(url: str, path: str, errors: Faults) -> None:
+def _validate_url(url: str, path: str, errors: FieldErrors) -> None:
     form = "; desired format: https://host[/path]"
     try:
         parts = urlsplit(url)
@@ -131,7 +131,7 @@ def _path_errors(path: str) -> Iterator[str]:
             yield from (f"segment[{index}]: {problem}" for problem in names.dns_subdomain(step))
 
 
-def validate_rules(rules: Iterable[RuleWithOperations], path: str, errors: Faults) -> None:
+def validate_rules(rules: Iterable[RuleWithOperations], path: str, errors: FieldErrors) -> None:
     """Check the rules that select the requests for a webhook or policy."""
     for index, entry in enumerate(rules):
         at, rule = f"{path}[{index}]", entry.rule
@@ -157,14 +157,16 @@ def validate_rules(rules: Iterable[RuleWithOperations], path: str, errors: Fault
             errors.not_supported(f"{at}.scope", rule.scope, SCOPES)
 
 
-def _validate_wildcard_list(values: Sequence[str], path: str, label: str, errors: Faults) -> None:
+def _validate_wildcard_list(values: Sequence[str], path: str, label: str, errors: FieldErrors) -> None:
     if not values:
         errors.required(path)
     elif "*" in values and len(values) > 1:
         errors.invalid(path, [*values], f"if '*' is present, must not specify other {label}")
 
 
-def validate_conditions(conditions: Iterable[MatchCondition], path: str, errors: Faults, scope: Any = None) -> None:
+def validate_conditions(
+    conditions: Iterable[MatchCondition], path: str, errors: FieldErrors, scope: Any = None
+) -> None:
     """Check match conditions: unique names, and expressions that compile. ``scope`` is that of a policy."""
     conditions, seen = [*conditions], set[str]()
     if len(conditions) > CONDITIONS_MAX:
@@ -178,7 +180,7 @@ def validate_conditions(conditions: Iterable[MatchCondition], path: str, errors:
         else:
             validate_expression(expression, "condition", scope or ADMISSION, f"{at}.expression", errors)
         if condition.name:
-            errors.each_invalid(f"{at}.name", condition.name, names.qualified(condition.name))
+            errors.invalid_for_each(f"{at}.name", condition.name, names.qualified(condition.name))
         else:
             errors.required(f"{at}.name")
         if condition.name and condition.name in seen:

@@ -7,8 +7,8 @@ from control.api import selectors
 from control.api.meta import copy_of, equal
 from control.api.validation import names
 from control.api.validation.claims import validate_claim_spec
-from control.api.validation.faults import NULL, Faults
-from control.api.validation.goform import go_form
+from control.api.validation.faults import NULL, FieldErrors
+from control.api.validation.goform import go_json
 from control.api.validation.objectmeta import validate_selector
 from control.api.validation.pod import validate_template
 from protos.k8s import apps_v1_pb2 as apps
@@ -22,12 +22,12 @@ RETENTIONS = ("Retain", "Delete")
 EVICTION_POLICIES = ("AlwaysAllow", "IfHealthyBudget")
 
 
-def validate_pod_template_object(obj: core.PodTemplate, errors: Faults) -> None:
+def validate_pod_template_object(obj: core.PodTemplate, errors: FieldErrors) -> None:
     """Check the template in a PodTemplate object."""
     validate_template(obj.template, "template", errors)
 
 
-def validate_replication_controller(rc: core.ReplicationController, errors: Faults) -> None:
+def validate_replication_controller(rc: core.ReplicationController, errors: FieldErrors) -> None:
     """Check the replicas, the selector and the template. The selector must match the template's labels."""
     errors.at_least("spec.minReadySeconds", rc.spec.minReadySeconds, 0)
     if not rc.spec.selector:
@@ -41,14 +41,14 @@ def validate_replication_controller(rc: core.ReplicationController, errors: Faul
     _validate_template(rc.spec.template, "ReplicationController", errors)
 
 
-def validate_replica_set(replicas: apps.ReplicaSet, errors: Faults) -> None:
+def validate_replica_set(replicas: apps.ReplicaSet, errors: FieldErrors) -> None:
     """Check the replicas, the selector and the template."""
     errors.at_least("spec.replicas", replicas.spec.replicas, 0)
     errors.at_least("spec.minReadySeconds", replicas.spec.minReadySeconds, 0)
     _validate_selection(replicas.spec, "deployment", "ReplicaSet", errors)
 
 
-def validate_deployment(deployment: apps.Deployment, errors: Faults) -> None:
+def validate_deployment(deployment: apps.Deployment, errors: FieldErrors) -> None:
     """Check the replicas, the selector, the template, the rollout strategy and the progress deadline."""
     spec = deployment.spec
     errors.at_least("spec.replicas", spec.replicas, 0)
@@ -61,13 +61,13 @@ def validate_deployment(deployment: apps.Deployment, errors: Faults) -> None:
         errors.invalid("spec.progressDeadlineSeconds", spec.progressDeadlineSeconds, detail)
 
 
-def _validate_strategy(strategy: apps.DeploymentStrategy, path: str, errors: Faults) -> None:
+def _validate_strategy(strategy: apps.DeploymentStrategy, path: str, errors: FieldErrors) -> None:
     rolling, at = strategy.rollingUpdate, f"{path}.rollingUpdate"
     if strategy.type == "Recreate":
         if strategy.HasField("rollingUpdate"):
             errors.forbidden(at, "may not be specified when strategy `type` is 'Recreate'")
     elif strategy.type != "RollingUpdate":
-        errors.not_supported(path, go_form(strategy), ("Recreate", "RollingUpdate"))
+        errors.not_supported(path, go_json(strategy), ("Recreate", "RollingUpdate"))
     else:
         for name in ("maxUnavailable", "maxSurge"):
             _validate_int_or_percent(getattr(rolling, name), f"{at}.{name}", errors)
@@ -76,10 +76,10 @@ def _validate_strategy(strategy: apps.DeploymentStrategy, path: str, errors: Fau
         _validate_max_percent(rolling.maxUnavailable, f"{at}.maxUnavailable", errors)
 
 
-def validate_daemon_set(daemons: apps.DaemonSet, errors: Faults) -> None:
+def validate_daemon_set(daemons: apps.DaemonSet, errors: FieldErrors) -> None:
     """Check the selector, the template and the update strategy. It has maxUnavailable or maxSurge, never both."""
     spec, strategy, path = daemons.spec, daemons.spec.updateStrategy, "spec.updateStrategy"
-    selector_errors = Faults()
+    selector_errors = FieldErrors()
     validate_selector(spec.selector, "spec.selector", selector_errors)
     errors.causes += selector_errors.causes
     if not selector_errors.causes:
@@ -92,11 +92,11 @@ def validate_daemon_set(daemons: apps.DaemonSet, errors: Faults) -> None:
     if strategy.type == "RollingUpdate":
         _validate_daemons_update(strategy.rollingUpdate, f"{path}.rollingUpdate", errors)
     elif strategy.type != "OnDelete":
-        errors.not_supported(path, go_form(strategy), ("RollingUpdate", "OnDelete"), in_order=True)
+        errors.not_supported(path, go_json(strategy), ("RollingUpdate", "OnDelete"), in_order=True)
     errors.at_least("spec.revisionHistoryLimit", spec.revisionHistoryLimit, 0)
 
 
-def _validate_daemons_update(rolling: apps.RollingUpdateDaemonSet, path: str, errors: Faults) -> None:
+def _validate_daemons_update(rolling: apps.RollingUpdateDaemonSet, path: str, errors: FieldErrors) -> None:
     fields = ("maxUnavailable", "maxSurge")
     for name in fields:
         _validate_int_or_percent(getattr(rolling, name), f"{path}.{name}", errors)
@@ -109,7 +109,7 @@ def _validate_daemons_update(rolling: apps.RollingUpdateDaemonSet, path: str, er
         errors.required(f"{path}.maxUnavailable", "cannot be 0 when maxSurge is 0")
 
 
-def validate_stateful_set(stateful: apps.StatefulSet, errors: Faults) -> None:
+def validate_stateful_set(stateful: apps.StatefulSet, errors: FieldErrors) -> None:
     """Check the policies for pods and claims, the update strategy, the claims, the selector and the template."""
     spec = stateful.spec
     if spec.podManagementPolicy not in ("OrderedReady", "Parallel"):
@@ -127,17 +127,17 @@ def validate_stateful_set(stateful: apps.StatefulSet, errors: Faults) -> None:
     errors.at_least("spec.minReadySeconds", spec.minReadySeconds, 0)
     errors.at_least("spec.ordinals.start", spec.ordinals.start, 0)
     if spec.serviceName:
-        errors.each_invalid("spec.serviceName", spec.serviceName, names.dns_label(spec.serviceName))
+        errors.invalid_for_each("spec.serviceName", spec.serviceName, names.dns_label(spec.serviceName))
     _validate_selection(with_claims(stateful).spec, "statefulset", "StatefulSet", errors)
 
 
-def _validate_ordered_update(strategy: apps.StatefulSetUpdateStrategy, path: str, errors: Faults) -> None:
+def _validate_ordered_update(strategy: apps.StatefulSetUpdateStrategy, path: str, errors: FieldErrors) -> None:
     rolling, at = strategy.rollingUpdate, f"{path}.rollingUpdate"
     if strategy.type == "OnDelete":
         if strategy.HasField("rollingUpdate"):
-            errors.invalid(at, go_form(rolling), "only allowed for updateStrategy 'RollingUpdate'")
+            errors.invalid(at, go_json(rolling), "only allowed for updateStrategy 'RollingUpdate'")
     elif strategy.type != "RollingUpdate":
-        errors.invalid(path, go_form(strategy), "must be 'RollingUpdate' or 'OnDelete'")
+        errors.invalid(path, go_json(strategy), "must be 'RollingUpdate' or 'OnDelete'")
     else:
         errors.at_least(f"{at}.partition", rolling.partition, 0)
         if rolling.HasField("maxUnavailable"):
@@ -169,11 +169,11 @@ def with_claims(stateful: apps.StatefulSet) -> apps.StatefulSet:
 # -- selectors and templates -------------------------------------------------------------------------------------
 
 
-def _validate_selection(spec: Any, kind_name: str, kind: str, errors: Faults) -> None:
+def _validate_selection(spec: Any, kind_name: str, kind: str, errors: FieldErrors) -> None:
     """Check the selector and the template of a workload. ``kind_name`` and ``kind`` are its names in errors."""
     if not spec.HasField("selector"):
         errors.required("spec.selector")
-    selector_errors = Faults()
+    selector_errors = FieldErrors()
     validate_selector(spec.selector, "spec.selector", selector_errors)
     errors.causes += selector_errors.causes
     if spec.HasField("selector") and _is_empty(spec.selector):
@@ -189,7 +189,7 @@ def _is_empty(selector: LabelSelector) -> bool:
     return not selector.matchLabels and not selector.matchExpressions
 
 
-def _validate_match(selector: selectors.Selector | None, template: core.PodTemplateSpec, errors: Faults) -> None:
+def _validate_match(selector: selectors.Selector | None, template: core.PodTemplateSpec, errors: FieldErrors) -> None:
     """The selector must match the labels of the template. None matches nothing."""
     labels: Mapping[str, str] = template.metadata.labels
     if selector is None or not selector.matches(labels):
@@ -197,7 +197,7 @@ def _validate_match(selector: selectors.Selector | None, template: core.PodTempl
         errors.invalid(f"{TEMPLATE}.metadata.labels", dict(sorted(labels.items())) or NULL, message)
 
 
-def _validate_template(template: core.PodTemplateSpec, kind: str, errors: Faults) -> None:
+def _validate_template(template: core.PodTemplateSpec, kind: str, errors: FieldErrors) -> None:
     """Check the template of a workload whose pods run as long as the workload exists. They must always restart."""
     validate_template(template, TEMPLATE, errors)
     if template.spec.restartPolicy != "Always":
@@ -210,15 +210,15 @@ def _validate_template(template: core.PodTemplateSpec, kind: str, errors: Faults
 # -- counts and percentages --------------------------------------------------------------------------------------
 
 
-def _validate_int_or_percent(value: IntOrString, path: str, errors: Faults) -> None:
+def _validate_int_or_percent(value: IntOrString, path: str, errors: FieldErrors) -> None:
     """The value must be a number, or a percentage of the replicas."""
     if value.type == 0:
         errors.at_least(path, value.intVal, 0)
     else:
-        errors.each_invalid(path, value, names.percent(value.strVal))
+        errors.invalid_for_each(path, value, names.percent(value.strVal))
 
 
-def _validate_max_percent(value: IntOrString, path: str, errors: Faults) -> None:
+def _validate_max_percent(value: IntOrString, path: str, errors: FieldErrors) -> None:
     if value.type == 1 and not names.percent(value.strVal) and int(value.strVal[:-1]) > 100:
         errors.invalid(path, value, "must not be greater than 100%")
 
@@ -229,11 +229,11 @@ def _count(value: IntOrString) -> int:
     return value.intVal if value.type == 0 else int(digits) if digits.isdecimal() else 0
 
 
-def validate_budget(budget: policy.PodDisruptionBudget, errors: Faults) -> None:
+def validate_budget(budget: policy.PodDisruptionBudget, errors: FieldErrors) -> None:
     """Check the selector and the limit, which is either minAvailable or maxUnavailable."""
     spec = budget.spec
     if spec.HasField("minAvailable") and spec.HasField("maxUnavailable"):
-        errors.invalid("spec", go_form(spec), "minAvailable and maxUnavailable cannot be both set")
+        errors.invalid("spec", go_json(spec), "minAvailable and maxUnavailable cannot be both set")
     for name in ("minAvailable", "maxUnavailable"):
         _validate_int_or_percent(getattr(spec, name), f"spec.{name}", errors)
         _validate_max_percent(getattr(spec, name), f"spec.{name}", errors)
@@ -246,9 +246,9 @@ def validate_budget(budget: policy.PodDisruptionBudget, errors: Faults) -> None:
 # -- updates -----------------------------------------------------------------------------------------------------
 
 
-def validate_fixed_selector(new: Any, old: Any, errors: Faults) -> None:
+def validate_fixed_selector(new: Any, old: Any, errors: FieldErrors) -> None:
     """The selector cannot change, because it determines which pods belong to the workload."""
-    errors.fixed("selector", new.spec, old.spec)
+    errors.immutable_field("selector", new.spec, old.spec)
 
 
 STATEFUL_MUTABLE = (
@@ -262,7 +262,7 @@ STATEFUL_MUTABLE = (
 )
 
 
-def validate_stateful_set_update(new: apps.StatefulSet, old: apps.StatefulSet, errors: Faults) -> None:
+def validate_stateful_set_update(new: apps.StatefulSet, old: apps.StatefulSet, errors: FieldErrors) -> None:
     """Only the fields in ``STATEFUL_MUTABLE`` can change. The others determine the set's pods and claims."""
     before, after = copy_of(old.spec), copy_of(new.spec)
     for name in STATEFUL_MUTABLE:
@@ -275,7 +275,7 @@ def validate_stateful_set_update(new: apps.StatefulSet, old: apps.StatefulSet, e
         errors.forbidden("spec", f"updates to statefulset spec for fields other than {known} are forbidden")
 
 
-def validate_controller_revision(revision: apps.ControllerRevision, errors: Faults) -> None:
+def validate_controller_revision(revision: apps.ControllerRevision, errors: FieldErrors) -> None:
     """Check the data, which is an earlier state of a workload's template, and the revision number."""
     errors.at_least("revision", revision.revision, 0)
     data = revision.data.raw.strip()
@@ -286,12 +286,12 @@ def validate_controller_revision(revision: apps.ControllerRevision, errors: Faul
 
 
 def validate_controller_revision_update(
-    new: apps.ControllerRevision, old: apps.ControllerRevision, errors: Faults
+    new: apps.ControllerRevision, old: apps.ControllerRevision, errors: FieldErrors
 ) -> None:
     """The data cannot change."""
     if not equal(new, type(new)(metadata=new.metadata, data=old.data, revision=new.revision)):
         errors.invalid("data", new.data, "field is immutable")
 
 
-def validate_nothing_fixed(new: Any, old: Any, errors: Faults) -> None:
+def validate_nothing_fixed(new: Any, old: Any, errors: FieldErrors) -> None:
     """Every field of a ReplicationController can change."""

@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from control.api.validation.faults import Faults
+from control.api.validation.faults import FieldErrors
 from protos.k8s import core_v1_pb2 as core
 from protos.k8s import events_v1_pb2 as events
 
@@ -41,7 +41,7 @@ def _copy_fields(source: Any, target: Any, names: dict[str, str]) -> Any:
     return target
 
 
-def validate(event: events.Event, errors: Faults) -> None:
+def validate(event: events.Event, errors: FieldErrors) -> None:
     """Check what this version requires of a new event: who reports it, and what was done."""
     if not event.eventTime.seconds:
         errors.required("eventTime")
@@ -56,7 +56,7 @@ def validate(event: events.Event, errors: Faults) -> None:
             errors.invalid(name, None, "needs to be unset")
 
 
-def validate_update(new: events.Event, old: events.Event, errors: Faults) -> None:
+def validate_update(new: events.Event, old: events.Event, errors: FieldErrors) -> None:
     """Only the series and the metadata can change."""
     for name in FIELDS:
         if name not in ("metadata", "series"):

@@ -27,18 +27,18 @@ from protos.k8s.core_v1_pb2 import Pod, ResourceQuota
 NAMESPACES, CLASSES, PRIORITIES = by_name("namespaces"), by_name("storageclasses"), by_name("priorityclasses")
 RANGES, QUOTAS = by_name("limitranges"), by_name("resourcequotas")
 INGRESS_CLASSES, RUNTIMES, NODES = by_name("ingressclasses"), by_name("runtimeclasses"), by_name("nodes")
-DEFAULTED = {
+DEFAULT_CLASSES = {
     "PersistentVolumeClaim": (CLASSES, claims.DEFAULT_CLASS, "storageClassName"),
     "Ingress": (INGRESS_CLASSES, ingress.DEFAULT_CLASS, "ingressClassName"),
 }
-DECIDING = frozenset(
+ADMISSION_INPUTS = frozenset(
     {NAMESPACES, CLASSES, INGRESS_CLASSES, RUNTIMES, PRIORITIES, RANGES, QUOTAS, DEFINITIONS, *rbac.KINDS}
 )
 """Kinds whose objects affect other requests, which read them in the watch caches."""
 
 PROTECTION = {"PersistentVolumeClaim": claims.CLAIM_PROTECTION, "PersistentVolume": claims.VOLUME_PROTECTION}
 PERMANENT = ("default", "kube-system", "kube-public", "kube-node-lease")
-TOLERATED_S = 300
+DEFAULT_TOLERATION_S = 300
 NOT_READY = ("node.kubernetes.io/not-ready", "node.kubernetes.io/unreachable")
 TOPOLOGY_LABELS = ("topology.kubernetes.io/zone", "topology.kubernetes.io/region")
 
@@ -92,7 +92,7 @@ def _default_tolerations(request: Request, feed: Feed) -> None:
     tolerations = request.obj.spec.tolerations
     for key in NOT_READY:
         if not any(t.key in ("", key) and t.effect in ("", "NoExecute") for t in tolerations):
-            tolerations.add(key=key, operator="Exists", effect="NoExecute", tolerationSeconds=TOLERATED_S)
+            tolerations.add(key=key, operator="Exists", effect="NoExecute", tolerationSeconds=DEFAULT_TOLERATION_S)
 
 
 def _priority(request: Request, feed: Feed) -> None:
@@ -157,13 +157,13 @@ def copy_topology_labels(pod: Pod, feed: Feed) -> None:
 def _default_resources(request: Request, feed: Feed) -> None:
     """Give a container without requests or limits the defaults of its namespace's limit ranges."""
     if request.kind.native == "Pod" and request.verb == "create" and request.obj is not None:
-        limits.fill_in(request.obj, _in_namespace(RANGES, request.namespace, feed))
+        limits.apply_defaults(request.obj, _in_namespace(RANGES, request.namespace, feed))
 
 
 def check_limits(kind: Kind, obj: Any, feed: Feed) -> None:
     """Check a valid new pod or claim against the limit ranges of its namespace. Raises Forbidden."""
     if kind.native in ("Pod", "PersistentVolumeClaim"):
-        violations = limits.refusals(obj, _in_namespace(RANGES, obj.metadata.namespace, feed))
+        violations = limits.violations(obj, _in_namespace(RANGES, obj.metadata.namespace, feed))
         if violations:
             raise forbidden(
                 kind, obj.metadata.name, violations[0] if len(violations) == 1 else f"[{', '.join(violations)}]"
@@ -172,7 +172,7 @@ def check_limits(kind: Kind, obj: Any, feed: Feed) -> None:
 
 def quotas_for(kind: Kind, namespace: str, feed: Feed) -> list[ResourceQuota]:
     """The quotas of a namespace that objects of ``kind`` may count against."""
-    return [quota for quota in _in_namespace(QUOTAS, namespace, feed) if quotas.concerns(quota, kind)]
+    return [quota for quota in _in_namespace(QUOTAS, namespace, feed) if quotas.applies_to(quota, kind)]
 
 
 def check_quotas(kind: Kind, obj: Any, old: Any | None, feed: Feed) -> None:
@@ -181,14 +181,14 @@ def check_quotas(kind: Kind, obj: Any, old: Any | None, feed: Feed) -> None:
     Raises Forbidden.
     """
     for quota in quotas_for(kind, obj.metadata.namespace, feed):
-        if reason := quotas.refusal(quota, obj, counted(quota, feed), feed.kinds, old):
+        if reason := quotas.violation(quota, obj, quota_usage(quota, feed), feed.kinds, old):
             raise forbidden(kind, obj.metadata.name, reason)
 
 
-def counted(quota: ResourceQuota, feed: Feed) -> quotas.Usage:
+def quota_usage(quota: ResourceQuota, feed: Feed) -> quotas.Usage:
     """The usage of the objects that may count against ``quota``."""
     for kind in feed.kinds.stored():
-        if kind.namespaced and quotas.concerns(quota, kind):
+        if kind.namespaced and quotas.applies_to(quota, kind):
             cache, prefix = feed.cache(kind), prefix_of(kind, quota.metadata.namespace)
             if kind.native in quotas.MEASURED:
                 yield from cache.tally(quotas.usage_of, prefix).items()
@@ -202,9 +202,9 @@ def _in_namespace(kind: Kind, namespace: str, feed: Feed) -> Iterator[Any]:
 
 def _default_class(request: Request, feed: Feed) -> None:
     """Give a claim or ingress without a class the default class: the newest if several are marked as default."""
-    if request.verb != "create" or request.obj is None or request.kind.native not in DEFAULTED:
+    if request.verb != "create" or request.obj is None or request.kind.native not in DEFAULT_CLASSES:
         return
-    classes, annotation, field = DEFAULTED[request.kind.kind]
+    classes, annotation, field = DEFAULT_CLASSES[request.kind.kind]
     if request.obj.spec.HasField(field) or ingress.LEGACY_CLASS in request.obj.metadata.annotations:
         return
     known = (entry.obj for entry in feed.cache(classes).items(classes.registry_prefix))

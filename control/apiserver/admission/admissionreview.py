@@ -8,16 +8,16 @@ from collections.abc import Callable, Mapping
 from typing import Any
 
 from control.api.codec import from_json, to_json
-from control.api.custom.settling import settle
+from control.api.custom.settling import normalize
 from control.api.kind import Kind, load
 from control.api.kinds import stored_kind
-from control.api.matching import Resource, selects
+from control.api.matching import Resource, matches_selectors
 from control.api.scalars import JSON
 from control.apiserver.admission.admission import NAMESPACES, Request
 from control.apiserver.store.conversion import convert, has_webhook
 from control.apiserver.store.feed import Feed
 from control.apiserver.store.storage import key_of
-from control.apiserver.store.webhookline import Line
+from control.apiserver.store.webhookline import WebhookClient
 from knarr.offload import compute
 
 
@@ -38,7 +38,7 @@ def matched_kind(criteria: Any, concerns: Callable[[Resource], bool], request: R
     ):
         if concerns(Resource(kind.group, kind.version, kind.plural, request.subresource, kind.namespaced)):
             objects = [obj for obj in (request.obj, request.old) if obj is not None and hasattr(obj, "metadata")]
-            return kind if selects(criteria, objects, _namespace_labels(request, feed)) else None
+            return kind if matches_selectors(criteria, objects, _namespace_labels(request, feed)) else None
     return None
 
 
@@ -57,7 +57,7 @@ def _namespace_labels(request: Request, feed: Feed) -> Mapping[str, str] | None:
     return namespace.metadata.labels if namespace is not None else {} if request.namespace else None
 
 
-async def review_of(request: Request, kind: Kind, line: Line) -> dict[str, JSON]:
+async def review_of(request: Request, kind: Kind, line: WebhookClient) -> dict[str, JSON]:
     """The review of a request, with the objects in the version of ``kind``. Raises InternalError."""
     request_kind = request.kind
     options = {"CREATE": "CreateOptions", "UPDATE": "UpdateOptions", "DELETE": "DeleteOptions"}.get(request.operation)
@@ -88,7 +88,7 @@ async def review_of(request: Request, kind: Kind, line: Line) -> dict[str, JSON]
     }
 
 
-async def _in_version(obj: Any, kind: Kind, line: Line) -> JSON:
+async def _in_version(obj: Any, kind: Kind, line: WebhookClient) -> JSON:
     if obj is None:
         return None
     if has_webhook(kind):
@@ -97,7 +97,9 @@ async def _in_version(obj: Any, kind: Kind, line: Line) -> JSON:
     return {**data, "apiVersion": kind.api_version}
 
 
-async def replace_object(request: Request, data: JSON, kind: Kind, line: Line, unknown: list[Any] | None) -> None:
+async def replace_object(
+    request: Request, data: JSON, kind: Kind, line: WebhookClient, unknown: list[Any] | None
+) -> None:
     """Replace the object of the request with ``data``, which is in the version of ``kind``. Raises DecodeError.
 
     Unknown fields are added to ``unknown``; without that list they are an error.
@@ -111,7 +113,7 @@ async def replace_object(request: Request, data: JSON, kind: Kind, line: Line, u
 
     def read() -> Any:
         new = from_json(data, kind.message, unknown=unknown, kind=kind)
-        settle(kind, new)
+        normalize(kind, new)
         return load(kind.to_stored)(new) if kind.stored_as else new
 
     new = await compute(read)

@@ -12,11 +12,11 @@ DEFAULT, ROOT_CA, CA_KEY = "default", "kube-root-ca.crt", "ca.crt"
 
 MOUNT_PATH = "/var/run/secrets/kubernetes.io/serviceaccount"
 VOLUME_PREFIX = "kube-api-access-"
-LIFE_S = 3607
+TOKEN_LIFETIME_S = 3607
 """Lifetime of a mounted token in seconds. The unusual value distinguishes these tokens from others."""
 
 
-def give_account(pod: core.Pod, account: core.ServiceAccount, volume: str) -> None:
+def assign_service_account(pod: core.Pod, account: core.ServiceAccount, volume: str) -> None:
     """Make ``pod`` run as ``account``, and mount the account's token where it is missing.
 
     ``volume`` names the token's volume, unless the pod has one from an earlier call.
@@ -37,18 +37,18 @@ def give_account(pod: core.Pod, account: core.ServiceAccount, volume: str) -> No
     for container in containers:
         container.volumeMounts.add(name=existing or volume, mountPath=MOUNT_PATH, readOnly=True)
     if containers and not existing:
-        spec.volumes.add(name=volume, volumeSource={"projected": _access()})
+        spec.volumes.add(name=volume, volumeSource={"projected": _token_volume_source()})
 
 
 def _has_token_mount(container: core.Container) -> bool:
     return any(mount.mountPath == MOUNT_PATH for mount in container.volumeMounts)
 
 
-def _access() -> core.ProjectedVolumeSource:
+def _token_volume_source() -> core.ProjectedVolumeSource:
     namespace = {"path": "namespace", "fieldRef": {"apiVersion": "v1", "fieldPath": "metadata.namespace"}}
     root_ca = {"localObjectReference": {"name": ROOT_CA}, "items": [{"key": CA_KEY, "path": CA_KEY}]}
     sources: list[dict[str, Any]] = [
-        {"serviceAccountToken": {"expirationSeconds": LIFE_S, "path": "token"}},
+        {"serviceAccountToken": {"expirationSeconds": TOKEN_LIFETIME_S, "path": "token"}},
         {"configMap": root_ca},
         {"downwardAPI": {"items": [namespace]}},
     ]

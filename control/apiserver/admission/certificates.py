@@ -33,7 +33,7 @@ def admit_certificate_request(request: Request, feed: Feed) -> None:
         verb = "approve" if request.subresource == "approval" else "sign"
         if request.subresource == "status" and _decisions(request.obj) != _decisions(request.old):
             raise forbidden(request.kind, request.name, "only the subresource approval may approve or deny")
-        if request.obj.status != request.old.status and not _may(verb, request, feed):
+        if request.obj.status != request.old.status and not _is_authorized(verb, request, feed):
             signer = request.obj.spec.signerName
             raise forbidden(
                 request.kind, request.name, f'user not permitted to {verb} requests with signerName "{signer}"'
@@ -76,7 +76,7 @@ def _set_times(new: CertificateSigningRequest, old: CertificateSigningRequest) -
             condition.lastTransitionTime.CopyFrom(times.now() if is_new else before[condition.type].lastTransitionTime)
 
 
-def _may(verb: str, request: Request, feed: Feed) -> bool:
+def _is_authorized(verb: str, request: Request, feed: Feed) -> bool:
     """Whether the user is authorized for the signer, or for all signers of its domain."""
     signer = request.old.spec.signerName if request.old is not None else ""
     names = (signer, f"{signer.partition('/')[0]}/*")

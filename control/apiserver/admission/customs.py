@@ -6,7 +6,7 @@ Source: apiextensions-apiserver, registry/customresource.
 from typing import Any
 
 from control.api.custom.messages import content_of, set_content
-from control.api.custom.settling import settle
+from control.api.custom.settling import normalize
 from control.api.kind import Kind
 
 STATUS = "status"
@@ -19,14 +19,14 @@ def prepare_create(kind: Kind, obj: Any) -> None:
         content = content_of(obj)
         content.pop(STATUS, None)
         set_content(obj, content)
-    settle(kind, obj)
+    normalize(kind, obj)
 
 
 def prepare_update(kind: Kind, new: Any, old: Any) -> None:
     """Keep the old status if only the status subresource may write it. Any other change increments the generation."""
     if STATUS in kind.subresources:
         _copy_status(new, old)
-    settle(kind, new)
+    normalize(kind, new)
     new.metadata.generation = old.metadata.generation + (new.content.raw != old.content.raw)
 
 
@@ -36,7 +36,7 @@ def prepare_status_update(kind: Kind, new: Any, old: Any) -> None:
     changed.CopyFrom(old)
     changed.metadata.resourceVersion = new.metadata.resourceVersion
     _copy_status(changed, new)
-    settle(kind, changed)
+    normalize(kind, changed)
     new.CopyFrom(changed)
 
 

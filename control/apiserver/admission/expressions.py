@@ -3,19 +3,19 @@
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, TypeVar
 
-from control.api.cel.budget import Budget, Failed, TooCostly
-from control.api.cel.library.authorizer import Decision, PathCheck, Question, ResourceCheck
+from control.api.cel.budget import Budget, CostLimitExceeded, ExpressionError
+from control.api.cel.library.authorizer import AuthorizationCheck, Decision, PathCheck, ResourceCheck
 from control.api.cel.program import evaluate, message_of
-from control.api.cel.values import Computed, as_json
+from control.api.cel.values import LazyMap, as_json
 from control.api.scalars import JSON
-from control.apiserver.auth.authorization import is_allowed, may_open
+from control.apiserver.auth.authorization import is_allowed, is_path_allowed
 from control.apiserver.requests.request import Attributes, Request
 from control.apiserver.store.feed import Feed
 from control.apiserver.store.identity import AUTHENTICATED, User, account_groups
 from knarr.offload import TooLong, compute
 
 T = TypeVar("T")
-Answers = dict[tuple[Question, str], Decision]
+Decisions = dict[tuple[AuthorizationCheck, str], Decision]
 
 
 class _DecisionNeeded(Exception):
@@ -29,14 +29,14 @@ class Expressions:
         self._budget = Budget()
         self._texts = {variable.Name: variable.Expression for variable in variables}
         self._values: dict[str, Any] = {}
-        self._scope = {**inputs, "variables": Computed(self._variable)}
+        self._scope = {**inputs, "variables": LazyMap(self._variable)}
 
     def value(self, text: str) -> Any:
         """The value of an expression. Raises Failed."""
         try:
             return evaluate(text, self._scope, self._budget)
-        except Failed as err:
-            raise Failed(f"expression '{text.strip()}' resulted in error: {err}") from err
+        except ExpressionError as err:
+            raise ExpressionError(f"expression '{text.strip()}' resulted in error: {err}") from err
 
     def json(self, text: str) -> JSON:
         """The value of an expression as JSON. Raises Failed."""
@@ -53,7 +53,7 @@ class Expressions:
             try:
                 if self.value(condition.expression) is not True:
                     return False
-            except Failed as err:
+            except ExpressionError as err:
                 failure = failure or err
         if failure is not None:
             raise failure
@@ -62,15 +62,15 @@ class Expressions:
     def _variable(self, name: str) -> Any:
         """The value of one of a policy's ``variables``. It is computed when an expression first uses it."""
         if name not in self._values:
-            text, self._values[name] = self._texts[name], Failed("it refers to itself")
+            text, self._values[name] = self._texts[name], ExpressionError("it refers to itself")
             try:
                 self._values[name] = evaluate(text, self._scope, self._budget)
-            except TooCostly as err:
+            except CostLimitExceeded as err:
                 self._values[name] = err
                 raise
-            except Failed as err:
+            except ExpressionError as err:
                 self._values[name] = err
-        if isinstance(value := self._values[name], Failed):
+        if isinstance(value := self._values[name], ExpressionError):
             raise ValueError(f'composited variable "{name}" fails to evaluate: {value}')
         return value
 
@@ -83,9 +83,9 @@ async def run(
     ``work`` may run in a thread, where it must not read the caches. It is therefore aborted at each new authorization
     check, and restarted once the decision is known.
     """
-    decisions: Answers = {}
+    decisions: Decisions = {}
 
-    def authorize(question: Question, verb: str) -> Decision:
+    def authorize(question: AuthorizationCheck, verb: str) -> Decision:
         if (question, verb) not in decisions:
             raise _DecisionNeeded(question, verb)
         return decisions[question, verb]
@@ -98,7 +98,7 @@ async def run(
         **inputs,
         "object": review["object"],
         "oldObject": review["oldObject"],
-        "authorizer": Question(authorize),
+        "authorizer": AuthorizationCheck(authorize),
         "authorizer.requestResource": request_resource,
     }
     while True:
@@ -108,15 +108,15 @@ async def run(
             question, verb = err.args
             decisions[question, verb] = _decision(question, verb, request.user, feed)
         except TooLong as err:
-            raise TooCostly(f"the server is too busy for the expressions: {err}") from err
+            raise CostLimitExceeded(f"the server is too busy for the expressions: {err}") from err
 
 
-def _decision(question: Question, verb: str, user: User, feed: Feed) -> Decision:
+def _decision(question: AuthorizationCheck, verb: str, user: User, feed: Feed) -> Decision:
     if question.account is not None:
         namespace, name = question.account
         user = User(f"system:serviceaccount:{namespace}:{name}", (*account_groups(namespace), AUTHENTICATED))
     if isinstance(question, PathCheck):
-        return Decision(may_open(user, verb, question.path, feed))
+        return Decision(is_path_allowed(user, verb, question.path, feed))
     resource = f"{question.resource}/{question.subresource}".removesuffix("/")
     where = (question.namespace, question.name, question.field_selector)
     return Decision(is_allowed(user, Attributes(verb, resource, question.group, *where), feed))

@@ -10,7 +10,7 @@ from typing import Any
 from control.api.errors import forbidden, invalid
 from control.api.kinds import by_name
 from control.api.podsecurity import Standard, standard_of, validate_labels, violations
-from control.api.validation.faults import Faults
+from control.api.validation.faults import FieldErrors
 from control.api.validation.pod import APPARMOR
 from control.apiserver.admission.admission import NAMESPACES, Request
 from control.apiserver.admission.remarks import add
@@ -33,7 +33,7 @@ def check_security(request: Request, feed: Feed) -> None:
     enforced, warned = standard_of(labels, "enforce"), standard_of(labels, "warn")
     if enforced.level == warned.level == "privileged" or (pod := _pod_of(request.obj, request.kind.native)) is None:
         return
-    if request.old is not None and _judged(_pod_of(request.old, request.kind.native)) == _judged(pod):
+    if request.old is not None and _checked_fields(_pod_of(request.old, request.kind.native)) == _checked_fields(pod):
         return
     if request.kind is PODS and (violated := _violations(pod, enforced)):
         raise forbidden(request.kind, request.name, f'violates PodSecurity "{enforced}": {", ".join(violated)}')
@@ -43,7 +43,7 @@ def check_security(request: Request, feed: Feed) -> None:
 
 def _check_namespace(request: Request, feed: Feed) -> None:
     """Reject unknown levels. Warn about existing pods that violate a new level, since they keep running."""
-    field_errors = Faults()
+    field_errors = FieldErrors()
     new, old = (dict(obj.metadata.labels if obj is not None else ()) for obj in (request.obj, request.old))
     validate_labels(new, old, field_errors)
     if field_errors.causes:
@@ -70,7 +70,7 @@ def _violations(pod: Any, standard: Standard) -> list[str]:
     return violations(pod.spec, standard, pod.metadata.annotations)
 
 
-def _judged(pod: Any) -> tuple[Any, dict[str, str]]:
+def _checked_fields(pod: Any) -> tuple[Any, dict[str, str]]:
     """The parts of a pod that the standards check."""
     return pod.spec, {key: value for key, value in pod.metadata.annotations.items() if key.startswith(APPARMOR)}
 

@@ -12,11 +12,11 @@ from operator import methodcaller
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from control.api import errors, meta, patch, structure
-from control.api.cel.budget import Failed
+from control.api.cel.budget import ExpressionError
 from control.api.codec import DecodeError, to_json
 from control.api.kind import Kind
 from control.api.kinds import UnknownKind, by_name
-from control.api.matching import EXEMPT, Resource, concerns
+from control.api.matching import EXEMPT, Resource, matches_rules
 from control.api.scalars import JSON
 from control.api.selectors import from_message
 from control.apiserver.admission.admission import Request
@@ -25,7 +25,7 @@ from control.apiserver.admission.remarks import add
 from control.apiserver.requests import audit
 from control.apiserver.store.feed import Feed
 from control.apiserver.store.storage import key_of, prefix_of
-from control.apiserver.store.webhookline import Line
+from control.apiserver.store.webhookline import WebhookClient
 
 if TYPE_CHECKING:
     from control.apiserver.admission.expressions import Expressions
@@ -39,7 +39,7 @@ FAILURES, ANNOTATION_MAX = "validation.policy.admission.k8s.io/validation_failur
 
 
 @dataclass(frozen=True)
-class Bound:
+class BoundPolicy:
     """A policy and a binding that match a request, with the matched version ``kind`` and ``params`` (or None)."""
 
     policy: Any
@@ -56,7 +56,9 @@ class Verdict:
     annotations: dict[str, str] = field(default_factory=dict)
 
 
-async def _run(work: Callable[["Expressions"], T], bound: Bound, request: Request, feed: Feed, line: Line) -> T:
+async def _run(
+    work: Callable[["Expressions"], T], bound: BoundPolicy, request: Request, feed: Feed, line: WebhookClient
+) -> T:
     """Call ``work`` with the expressions of a policy. Raises Failed."""
     from control.apiserver.admission.expressions import run
 
@@ -66,18 +68,18 @@ async def _run(work: Callable[["Expressions"], T], bound: Bound, request: Reques
     return await run(work, inputs, request, feed, bound.policy.spec.variables)
 
 
-async def validate(request: Request, feed: Feed, line: Line) -> None:
+async def validate(request: Request, feed: Feed, line: WebhookClient) -> None:
     """Check a request against all validating policies. Raises ApiError."""
     for bound in _matching_policies(VALIDATING, request, feed):
         spec = bound.policy.spec
         try:
             verdict = await _run(partial(_verdict, bound), bound, request, feed, line)
-        except Failed as err:
+        except ExpressionError as err:
             verdict = Verdict([] if spec.failurePolicy == "Ignore" else [(0, str(err), "")])
         _enforce(bound, request, verdict)
 
 
-def _verdict(bound: Bound, expressions: "Expressions") -> Verdict:
+def _verdict(bound: BoundPolicy, expressions: "Expressions") -> Verdict:
     """Raises Failed if a match condition fails to evaluate."""
     spec, verdict = bound.policy.spec, Verdict()
     if not expressions.match(spec.matchConditions):
@@ -90,7 +92,7 @@ def _verdict(bound: Bound, expressions: "Expressions") -> Verdict:
                 verdict.failures.append(
                     (index, message or f"failed expression: {rule.Expression.strip()}", rule.reason)
                 )
-        except Failed as err:
+        except ExpressionError as err:
             unevaluated.append((index, str(err), ""))
         if verdict.failures and "Deny" in bound.binding.spec.validationActions:
             break
@@ -98,12 +100,12 @@ def _verdict(bound: Bound, expressions: "Expressions") -> Verdict:
         try:
             if isinstance(value := expressions.value(annotation.valueExpression), str) and value.strip():
                 verdict.annotations[annotation.key] = value.strip()[:ANNOTATION_MAX]
-        except Failed as err:
+        except ExpressionError as err:
             unevaluated.append((0, str(err), ""))
     return verdict
 
 
-def _enforce(bound: Bound, request: Request, verdict: Verdict) -> None:
+def _enforce(bound: BoundPolicy, request: Request, verdict: Verdict) -> None:
     """Audit, warn or deny, according to the binding's actions. Raises ApiError."""
     policy, binding, actions = (
         bound.policy.metadata.name,
@@ -127,7 +129,7 @@ def _enforce(bound: Bound, request: Request, verdict: Verdict) -> None:
             raise error
 
 
-async def mutate(request: Request, feed: Feed, line: Line, results: dict[str, Any], again: bool) -> bool:
+async def mutate(request: Request, feed: Feed, line: WebhookClient, results: dict[str, Any], again: bool) -> bool:
     """Apply all mutating policies to ``request.obj``. Returns whether one changed it. Raises ApiError.
 
     ``results`` collects the object after each binding. In the second pass (``again``), a policy runs only if it
@@ -147,7 +149,7 @@ async def mutate(request: Request, feed: Feed, line: Line, results: dict[str, An
                     await replace_object(request, data, bound.kind, line, None)
                     changed = True
             results[binding] = meta.copy_of(request.obj)
-        except (Failed, DecodeError, patch.PatchError, structure.BadItem) as err:
+        except (ExpressionError, DecodeError, patch.PatchError, structure.ItemKeyError) as err:
             if spec.failurePolicy == "Ignore":
                 continue
             message = f"MutatingAdmissionPolicy '{bound.policy.metadata.name}' failed: {err}"
@@ -170,7 +172,7 @@ def _apply_mutation(mutation: Any, kind: Kind, expressions: "Expressions") -> JS
 # -- matching ----------------------------------------------------------------------------------------------------
 
 
-def _matching_policies(kinds: tuple[Kind, Kind], request: Request, feed: Feed) -> list[Bound]:
+def _matching_policies(kinds: tuple[Kind, Kind], request: Request, feed: Feed) -> list[BoundPolicy]:
     """The policies with a binding that matches the request, once per parameter object. Raises ApiError."""
     policies, bindings = kinds
     bound = []
@@ -179,7 +181,7 @@ def _matching_policies(kinds: tuple[Kind, Kind], request: Request, feed: Feed) -
         policy = feed.cache(policies).get(key_of(policies, "", binding.spec.policyName))
         kind = None if policy is None else _match_version(policy.spec.matchConstraints, request, feed)
         if kind is not None and _match_version(binding.spec.matchResources, request, feed):
-            bound += [Bound(policy, binding, kind, params) for params in _params(policy, binding, request, feed)]
+            bound += [BoundPolicy(policy, binding, kind, params) for params in _params(policy, binding, request, feed)]
     return bound
 
 
@@ -188,7 +190,7 @@ def _match_version(criteria: Any, request: Request, feed: Feed) -> Kind | None:
 
     def names(rules: Any, resource: Resource) -> bool:
         known = (rule.ruleWithOperations for rule in rules if request.name in (rule.resourceNames or (request.name,)))
-        return concerns(known, request.operation, resource)
+        return matches_rules(known, request.operation, resource)
 
     if criteria.excludeResourceRules and matched_kind(
         criteria, partial(names, criteria.excludeResourceRules), request, feed

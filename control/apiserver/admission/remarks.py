@@ -8,7 +8,7 @@ from typing import Any
 from control.api import errors
 from control.api.kind import Kind
 from control.api.support.check import Finding, find_unsupported
-from control.api.validation.faults import Faults
+from control.api.validation.faults import FieldErrors
 from control.api.warnings import deprecations, warnings_of
 
 WARNINGS_MAX = 100
@@ -17,7 +17,7 @@ _collected: ContextVar[list[str] | None] = ContextVar("warnings", default=None)
 
 
 @contextmanager
-def collecting(kind: Kind) -> Iterator[list[str]]:
+def collect_warnings(kind: Kind) -> Iterator[list[str]]:
     """Yield a list with the warnings about ``kind``. Writes within the block add theirs, without duplicates."""
     warnings = deprecations(kind)
     token = _collected.set(warnings)
@@ -34,7 +34,7 @@ def add(warning: str) -> None:
         warnings.append(warning)
 
 
-def remark(kind: Kind, new: Any, old: Any | None = None) -> list[Finding]:
+def check_and_warn(kind: Kind, new: Any, old: Any | None = None) -> list[Finding]:
     """Collect the warnings about an object that is about to be stored.
 
     Returns the unsupported settings that ``old`` did not have. Raises Invalid if one of those must be refused; an
@@ -45,7 +45,7 @@ def remark(kind: Kind, new: Any, old: Any | None = None) -> list[Finding]:
     before = set(find_unsupported(old)) if findings and old is not None else ()
     added = [finding for finding in findings if finding not in before]
     if refused := [finding for finding in added if finding.gap.is_refused]:
-        field_errors = Faults()
+        field_errors = FieldErrors()
         for finding in refused:
             field_errors.forbidden(finding.path, finding.detail)
         raise errors.invalid(kind, new.metadata.name, field_errors.causes)

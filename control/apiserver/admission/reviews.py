@@ -3,14 +3,14 @@
 from typing import Any
 
 from control.apiserver.auth import rbac
-from control.apiserver.auth.authorization import Attributes, is_allowed, may_open
+from control.apiserver.auth.authorization import Attributes, is_allowed, is_path_allowed
 from control.apiserver.store.feed import Feed
 from control.apiserver.store.identity import User
 from protos.k8s import authorization_v1_pb2 as pb
 from protos.k8s.authentication_v1_pb2 import SelfSubjectReview
 
 
-def answer(review: Any, user: User, feed: Feed) -> Any:
+def evaluate_review(review: Any, user: User, feed: Feed) -> Any:
     """Return ``review`` with the result in its status. ``user`` is the user who created it."""
     review.ClearField("status")
     if isinstance(review, SelfSubjectReview):
@@ -21,13 +21,13 @@ def answer(review: Any, user: User, feed: Feed) -> Any:
         if not isinstance(review, pb.SelfSubjectAccessReview):
             user = User(review.spec.user, tuple(review.spec.groups))
         namespace = review.metadata.namespace if isinstance(review, pb.LocalSubjectAccessReview) else ""
-        review.status.allowed = _may(user, review.spec, namespace, feed)
+        review.status.allowed = _is_authorized(user, review.spec, namespace, feed)
     return review
 
 
-def _may(user: User, spec: Any, namespace: str, feed: Feed) -> bool:
+def _is_authorized(user: User, spec: Any, namespace: str, feed: Feed) -> bool:
     if spec.HasField("nonResourceAttributes"):
-        return may_open(user, spec.nonResourceAttributes.verb, spec.nonResourceAttributes.path, feed)
+        return is_path_allowed(user, spec.nonResourceAttributes.verb, spec.nonResourceAttributes.path, feed)
     attributes = spec.resourceAttributes
     resource = f"{attributes.resource}/{attributes.subresource}" if attributes.subresource else attributes.resource
     where = (namespace or attributes.namespace, attributes.name, _field_selector(attributes.fieldSelector))

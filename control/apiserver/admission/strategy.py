@@ -33,9 +33,9 @@ IDENTITY = (
     "deletionGracePeriodSeconds",
 )
 """Metadata that only the server writes."""
-MARKS = ("annotations", "labels", "finalizers", "ownerReferences")
+STATUS_METADATA = ("annotations", "labels", "finalizers", "ownerReferences")
 """Metadata that a status update also changes, for built-in kinds."""
-KEPT_MARKS = {"Deployment": "labels", "Pod": "ownerReferences"}
+PRESERVED_METADATA = {"Deployment": "labels", "Pod": "ownerReferences"}
 """Exceptions: metadata that status updates of these kinds do not change."""
 
 TEMPLATE_GENERATION = "deprecated.daemonset.template.generation"
@@ -43,7 +43,7 @@ TEMPLATE_GENERATION = "deprecated.daemonset.template.generation"
 JOB_PREFIX = "batch.kubernetes.io/"
 """Prefix of the labels on a job's pods. They are also set without it, as older clients expect them."""
 
-NOT_COUNTED = frozenset(
+WITHOUT_GENERATION = frozenset(
     [
         "APIService",
         "CSIDriver",
@@ -64,12 +64,12 @@ NOT_COUNTED = frozenset(
     ]
 )
 """Kinds whose ``metadata.generation`` does not count the changes of their spec."""
-ALSO_COUNTED = frozenset(
+WITH_GENERATION = frozenset(
     ["EndpointSlice", "MutatingWebhookConfiguration", "PodTemplate", "PriorityClass", "ValidatingWebhookConfiguration"]
 )
 """Kinds without a spec that have a generation."""
 
-OF_TYPES = {
+TYPE_SPECIFIC_FIELDS = {
     "externalTrafficPolicy": ("NodePort", "LoadBalancer"),
     "internalTrafficPolicy": ("ClusterIP", "NodePort", "LoadBalancer"),
     "allocateLoadBalancerNodePorts": ("LoadBalancer",),
@@ -155,11 +155,11 @@ def prepare_status_update(kind: Kind, new: Any, old: Any) -> None:
     new.CopyFrom(old)
     new.metadata.resourceVersion = sent.metadata.resourceVersion
     new.status.CopyFrom(sent.status)
-    preserved = KEPT_MARKS.get(kind.native)
-    set_marks(new.metadata, sent.metadata, [name for name in MARKS if name != preserved])
+    preserved = PRESERVED_METADATA.get(kind.native)
+    copy_metadata(new.metadata, sent.metadata, [name for name in STATUS_METADATA if name != preserved])
 
 
-def set_marks(new: ObjectMeta, source: ObjectMeta, fields: Iterable[str] = MARKS) -> None:
+def copy_metadata(new: ObjectMeta, source: ObjectMeta, fields: Iterable[str] = STATUS_METADATA) -> None:
     """Copy these metadata fields from ``source`` to ``new``."""
     for name in fields:
         new.ClearField(name)
@@ -227,7 +227,7 @@ def _keep_identity(new: ObjectMeta, old: ObjectMeta) -> None:
 
 
 def _has_generation(kind: Kind, obj: Any) -> bool:
-    return kind.native in ALSO_COUNTED or (_has(obj, "spec") and kind.native not in NOT_COUNTED)
+    return kind.native in WITH_GENERATION or (_has(obj, "spec") and kind.native not in WITHOUT_GENERATION)
 
 
 def _has(obj: Any, field: str) -> bool:
@@ -345,7 +345,7 @@ def update_daemon_set(new: apps.DaemonSet, old: apps.DaemonSet) -> None:
 def update_service(new: core.Service, old: core.Service) -> None:
     """After a change of type, clear the fields that the new type does not have, if the update left them unchanged."""
     type_ = new.spec.type or "ClusterIP"
-    for name, types in OF_TYPES.items():
+    for name, types in TYPE_SPECIFIC_FIELDS.items():
         if name == "externalTrafficPolicy" and new.spec.externalIPs:
             continue  # reachable from outside whatever its type
         if old.spec.type in types and type_ not in types and getattr(new.spec, name) == getattr(old.spec, name):

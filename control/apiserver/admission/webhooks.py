@@ -14,18 +14,18 @@ from functools import partial
 from typing import Any
 
 from control.api import errors, patch
-from control.api.cel.budget import Failed
+from control.api.cel.budget import ExpressionError
 from control.api.codec import DecodeError
 from control.api.kind import Kind
 from control.api.kinds import by_name
-from control.api.matching import EXEMPT, concerns
+from control.api.matching import EXEMPT, matches_rules
 from control.api.scalars import JSON
 from control.apiserver.admission import policies
 from control.apiserver.admission.admission import Request
 from control.apiserver.admission.admissionreview import matched_kind, replace_object, review_of
 from control.apiserver.admission.remarks import add
 from control.apiserver.store.feed import Feed
-from control.apiserver.store.webhookline import Line
+from control.apiserver.store.webhookline import WebhookClient
 from knarr.offload import compute
 
 MUTATING, VALIDATING = by_name("mutatingwebhookconfigurations"), by_name("validatingwebhookconfigurations")
@@ -45,7 +45,7 @@ class Webhooks:
 
     def __init__(self, feed: Feed) -> None:
         self._feed = feed
-        self._line = Line(feed)
+        self._line = WebhookClient(feed)
 
     async def aclose(self) -> None:
         """Close all connections."""
@@ -103,7 +103,9 @@ class Webhooks:
 
     async def _call(self, hook: Any, request: Request) -> Call | None:
         """The review for a webhook, or None if the request does not match it."""
-        kind = await compute(matched_kind, hook, partial(concerns, hook.rules, request.operation), request, self._feed)
+        kind = await compute(
+            matched_kind, hook, partial(matches_rules, hook.rules, request.operation), request, self._feed
+        )
         if kind is None:
             return None
         call = Call(hook, kind, await review_of(request, kind, self._line))
@@ -117,7 +119,7 @@ class Webhooks:
                 lambda expressions: expressions.match(hook.matchConditions), inputs, request, self._feed
             )
             return call if is_matched else None
-        except Failed as err:
+        except ExpressionError as err:
             if hook.failurePolicy == "Ignore":
                 return None
             message = f'failed to evaluate the match conditions of webhook "{hook.name}": {err}'
@@ -149,7 +151,7 @@ def _content(request: Request) -> bytes:
     return b"" if request.obj is None else request.obj.SerializeToString(deterministic=True)
 
 
-async def _apply(call: Call, request: Request, response: Mapping[str, Any], line: Line) -> None:
+async def _apply(call: Call, request: Request, response: Mapping[str, Any], line: WebhookClient) -> None:
     """Apply the webhook's JSON patch to ``request.obj``. Raises InternalError."""
     try:
         operations = json.loads(base64.b64decode(response["patch"], validate=True))
@@ -171,7 +173,9 @@ def _denial_error(name: str, status: Mapping[str, Any]) -> errors.ApiError:
     return error
 
 
-def connection(kind: Kind, namespace: str, name: str, subresource: str, user: Any, options: dict[str, JSON]) -> Request:
+def connect_request(
+    kind: Kind, namespace: str, name: str, subresource: str, user: Any, options: dict[str, JSON]
+) -> Request:
     """The admission request for opening a stream, such as an exec, with the client's ``options``."""
     request = Request("connect", kind, namespace, name, user, subresource=subresource)
     body_kind = {"exec": "PodExecOptions", "attach": "PodAttachOptions", "portforward": "PodPortForwardOptions"}

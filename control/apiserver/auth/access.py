@@ -3,17 +3,17 @@
 from collections.abc import Iterator
 
 from control.apiserver.auth import rbac
-from control.apiserver.auth.authorization import Attributes, is_allowed, is_needed
+from control.apiserver.auth.authorization import Attributes, is_allowed, is_allowed_for_component
 from control.apiserver.auth.roles import GROUPS
 from control.apiserver.store.feed import Feed
 from control.apiserver.store.identity import AUTHENTICATED, MASTERS, User
 from control.apiserver.store.storage import prefix_of
-from control.insight.words import because, listed
+from control.insight.words import because, join_names
 from protos.k8s import rbac_v1_pb2
 from protos.knarr import insight_pb2 as pb
 
 ACCOUNT = "system:serviceaccount:"
-OF_COMPONENTS = ("system:kube-", "system:volume-", "knarr:")
+COMPONENT_ROLE_PREFIXES = ("system:kube-", "system:volume-", "knarr:")
 """Prefixes of roles that are never proposed for users."""
 
 
@@ -32,20 +32,22 @@ def why_access(user: User, request: Attributes, feed: Feed, sees_roles: bool) ->
         return response
     roles = (binding.roleRef for binding, _ in _bindings(user, request, feed))
     held = [f"{role.kind} {role.name}" for role in roles if AUTHENTICATED not in GROUPS.get(role.name, ())]
-    response.reasons.append(because(f"Roles of {user.name} in that scope: {listed(sorted(set(held)))}."))
+    response.reasons.append(because(f"Roles of {user.name} in that scope: {join_names(sorted(set(held)))}."))
     missing = list(dict.fromkeys(_candidate_roles(request, feed)))
     if missing:
-        response.reasons.append(because(f"These roles allow it: {listed([name for _, name in missing])}."))
+        response.reasons.append(because(f"These roles allow it: {join_names([name for _, name in missing])}."))
     for flag, name in missing[:1] or [("clusterrole", "ROLE")]:
         if not missing:
             verb, resource = request.verb, request.resource
             command = f"ctl create clusterrole ROLE --verb={verb} --resource={resource}"
             response.next.add(command=command, purpose="create a role, since none allows this")
-        response.next.add(command=_binding(user, request, flag, name), purpose=f"grant this role to {user.name}")
+        response.next.add(
+            command=_binding_command(user, request, flag, name), purpose=f"grant this role to {user.name}"
+        )
     return response
 
 
-def _binding(user: User, request: Attributes, flag: str, role: str) -> str:
+def _binding_command(user: User, request: Attributes, flag: str, role: str) -> str:
     """The command that grants the user a role in the scope of the request."""
     name = user.name.rpartition(":")[2]
     subject = f"--user={user.name}"
@@ -63,7 +65,7 @@ def _allow_reasons(user: User, request: Attributes, feed: Feed) -> Iterator[pb.R
     if MASTERS in user.groups:
         yield because(f"Members of the group {MASTERS} may do everything.")
         return
-    if is_needed(user, request, feed):
+    if is_allowed_for_component(user, request, feed):
         yield because(f"{user.name} is a cluster component, and needs this access for the objects that it serves.")
     attributes = (request.verb, request.group, request.resource, request.name)
     for binding, namespace in _bindings(user, request, feed):
@@ -82,7 +84,7 @@ def _candidate_roles(request: Attributes, feed: Feed) -> Iterator[tuple[str, str
         entries = feed.cache(kind).items(prefix_of(kind, request.namespace if kind is rbac.ROLES else ""))
         candidates = []
         for entry in entries:
-            if entry.obj.metadata.name.startswith(OF_COMPONENTS):
+            if entry.obj.metadata.name.startswith(COMPONENT_ROLE_PREFIXES):
                 continue
             ref = rbac_v1_pb2.RoleRef(kind=kind.kind, name=entry.obj.metadata.name)
             rules = list(rbac.rules_of(ref, request.namespace if kind is rbac.ROLES else "", feed))

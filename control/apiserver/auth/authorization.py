@@ -10,7 +10,7 @@ from urllib.parse import unquote
 
 from control.api.errors import BadRequest, Forbidden
 from control.apiserver.auth import rbac
-from control.apiserver.auth.noderights import node_may, proxy_may
+from control.apiserver.auth.noderights import is_node_allowed, is_proxy_allowed
 from control.apiserver.requests import audit
 from control.apiserver.requests.request import Attributes
 from control.apiserver.store.feed import Feed
@@ -32,7 +32,7 @@ _authorized: ContextVar[tuple[User, Attributes] | None] = ContextVar("authorized
 """The last check of the current request."""
 
 
-def authorize_again(feed: Feed) -> None:
+def reauthorize(feed: Feed) -> None:
     """Repeat the last check of the current request, because roles may have changed. Raises Forbidden."""
     if (last := _authorized.get()) is not None:
         authorize(*last, feed)
@@ -40,39 +40,39 @@ def authorize_again(feed: Feed) -> None:
 
 def authorize(user: User, request: Attributes, feed: Feed) -> None:
     """Raise Forbidden unless ``user`` may make ``request``."""
-    audit.asked(user, request)
+    audit.record_attributes(user, request)
     _authorized.set((user, request))
     if not is_allowed(user, request, feed):
-        raise Forbidden(denial(user, request))
+        raise Forbidden(forbidden_message(user, request))
 
 
 def is_allowed(user: User, request: Attributes, feed: Feed) -> bool:
     """Whether ``user`` may make ``request``."""
-    if MASTERS in user.groups or is_needed(user, request, feed):
+    if MASTERS in user.groups or is_allowed_for_component(user, request, feed):
         return True
     attributes = (request.verb, request.group, request.resource, request.name)
     return any(rbac.allows(rule, *attributes) for rule in rbac.rules_for(user, request.namespace, feed))
 
 
-def is_needed(user: User, request: Attributes, feed: Feed) -> bool:
+def is_allowed_for_component(user: User, request: Attributes, feed: Feed) -> bool:
     """Whether ``user`` is a node or a proxy that needs ``request`` for the objects that it serves now."""
     if node := user.node:
-        return node_may(node, request, feed)
-    return user.name == PROXY and proxy_may(request, feed)
+        return is_node_allowed(node, request, feed)
+    return user.name == PROXY and is_proxy_allowed(request, feed)
 
 
 def authorize_path(user: User, verb: str, path: str, feed: Feed) -> None:
     """Raise Forbidden unless ``user`` may access a non-resource URL, such as /metrics."""
-    if not may_open(user, verb, path, feed):
+    if not is_path_allowed(user, verb, path, feed):
         raise Forbidden(f'forbidden: User "{user.name}" cannot {verb} path "{path}"')
 
 
-def may_open(user: User, verb: str, path: str, feed: Feed) -> bool:
+def is_path_allowed(user: User, verb: str, path: str, feed: Feed) -> bool:
     """Whether a role allows access to a non-resource URL."""
     return MASTERS in user.groups or any(rbac.allows_path(rule, verb, path) for rule in rbac.rules_for(user, "", feed))
 
 
-def impersonated(user: User, headers: Iterable[tuple[str, str]], feed: Feed) -> User:
+def resolve_impersonation(user: User, headers: Iterable[tuple[str, str]], feed: Feed) -> User:
     """Return the user named by the impersonation headers, or ``user`` if there are none.
 
     Raises Forbidden unless ``user`` may "impersonate" the name, the uid, each group and each extra value.
@@ -88,7 +88,7 @@ def impersonated(user: User, headers: Iterable[tuple[str, str]], feed: Feed) -> 
     }
     if not (name or uid or groups or extra):
         return user
-    audit.impersonates(user)
+    audit.record_impersonator(user)
     if not name:
         raise BadRequest("requested groups, a uid or extra fields without impersonating a user")
     namespace, account = rbac.account_of(name)
@@ -104,7 +104,7 @@ def impersonated(user: User, headers: Iterable[tuple[str, str]], feed: Feed) -> 
     return User(name, tuple(dict.fromkeys(groups)), uid=uid, extra=extra, asker=user)
 
 
-def denial(user: User, request: Attributes) -> str:
+def forbidden_message(user: User, request: Attributes) -> str:
     """Kubernetes' error message for a request that is not allowed."""
     name = f' "{request.name}"' if request.name else ""
     scope = f' in the namespace "{request.namespace}"' if request.namespace else " at the cluster scope"

@@ -26,12 +26,12 @@ class Issuer(jwt.Signer):
     def __init__(self, key: ec.EllipticCurvePrivateKey) -> None:
         public = key.public_key()
         der = public.public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)
-        super().__init__(ALGORITHM, public, key, _text(hashlib.sha256(der).digest()))
+        super().__init__(ALGORITHM, public, key, _base64url(hashlib.sha256(der).digest()))
         self._point = public.public_numbers()
 
     def keys(self) -> dict[str, Any]:
         """The JSON Web Key Set with the public key."""
-        x, y = (_text(number.to_bytes(32, "big")) for number in (self._point.x, self._point.y))
+        x, y = (_base64url(number.to_bytes(32, "big")) for number in (self._point.x, self._point.y))
         key = {"use": "sig", "kty": "EC", "kid": self.key_id, "crv": "P-256", "alg": ALGORITHM, "x": x, "y": y}
         return {"keys": [key]}
 
@@ -58,5 +58,5 @@ def configuration() -> dict[str, Any]:
     }
 
 
-def _text(data: bytes) -> str:
+def _base64url(data: bytes) -> str:
     return base64.urlsafe_b64encode(data).rstrip(b"=").decode()

@@ -41,17 +41,17 @@ LISTS = ("list", "watch")
 CHANGES = ("get", "update", "patch", "delete")
 
 
-def node_may(node: str, request: Attributes, feed: Feed) -> bool:
+def is_node_allowed(node: str, request: Attributes, feed: Feed) -> bool:
     """Whether the node authorizer allows a node to make ``request``."""
     check = CHECKS.get((request.group, request.resource))
     if check is not None and check(node, request, feed):
         return True
     if any(rbac.allows(node_rule, request.verb, request.group, request.resource) for node_rule in EVERY_NODE):
         return True
-    return proxy_may(request, feed) or (_is_needed_before_upgrade(request) and is_old(node, feed))
+    return is_proxy_allowed(request, feed) or (_is_needed_before_upgrade(request) and is_legacy_node(node, feed))
 
 
-def proxy_may(request: Attributes, feed: Feed) -> bool:
+def is_proxy_allowed(request: Attributes, feed: Feed) -> bool:
     """Whether a proxy needs ``request`` now, for a NetworkPolicy, an Ingress or a Gateway."""
     if request.group or request.verb not in READ.split():
         return False
@@ -66,8 +66,8 @@ def proxy_may(request: Attributes, feed: Feed) -> bool:
         certificates = certificate_secrets(resolve_gateways(_GatewayObjects(feed)))
         if f"{request.namespace}/{request.name}" in certificates:
             return True
-    classes = {ingress_class.metadata.name: ingress_class for ingress_class in _all("ingressclasses", "", feed)}
-    served = (obj for obj in _all("ingresses", request.namespace, feed) if ingress.is_served(obj, classes))
+    classes = {ingress_class.metadata.name: ingress_class for ingress_class in _list("ingressclasses", "", feed)}
+    served = (obj for obj in _list("ingresses", request.namespace, feed) if ingress.is_served(obj, classes))
     return any(secret in ingress.secrets_of(obj) for obj in served)
 
 
@@ -85,7 +85,7 @@ class _GatewayObjects:
         return None
 
 
-def is_old(node: str, feed: Feed) -> bool:
+def is_legacy_node(node: str, feed: Feed) -> bool:
     """Whether the node still runs a version of knarr that needs the wider permissions."""
     obj = _get("nodes", "", node, feed)
     return obj is not None and is_unrestricted(obj)
@@ -105,7 +105,7 @@ def _get(plural: str, namespace: str, name: str, feed: Feed) -> Any:
     return feed.cache(kind).get(key_of(kind, namespace, name))
 
 
-def _all(plural: str, namespace: str, feed: Feed) -> Iterator[Any]:
+def _list(plural: str, namespace: str, feed: Feed) -> Iterator[Any]:
     kind = by_name(plural)
     return (item.obj for item in feed.cache(kind).items(prefix_of(kind, namespace)))
 
@@ -183,7 +183,7 @@ def _slice(node: str, request: Attributes, feed: Feed) -> bool:
 Check = Callable[[str, Attributes, Feed], bool]
 
 
-def _for(verbs: str, check: Check) -> Check:
+def _for_verbs(verbs: str, check: Check) -> Check:
     return lambda node, request, feed: request.verb in verbs.split() and check(node, request, feed)
 
 
@@ -191,15 +191,15 @@ CHECKS: dict[tuple[str, str], Check] = {
     ("", "pods"): _pod,
     ("", "secrets"): _secret,
     ("", "configmaps"): _config_map,
-    ("", "serviceaccounts"): _for("get", _is_referenced),
-    ("", "serviceaccounts/token"): _for("create", _is_referenced),
+    ("", "serviceaccounts"): _for_verbs("get", _is_referenced),
+    ("", "serviceaccounts/token"): _for_verbs("create", _is_referenced),
     ("", "persistentvolumeclaims"): _claim,
-    ("", "persistentvolumeclaims/status"): _for("update patch", _is_referenced),
+    ("", "persistentvolumeclaims/status"): _for_verbs("update patch", _is_referenced),
     ("", "persistentvolumes"): _volume,
     ("coordination.k8s.io", "leases"): _lease,
-    ("resource.k8s.io", "resourceclaims"): _for("get", _is_referenced),
+    ("resource.k8s.io", "resourceclaims"): _for_verbs("get", _is_referenced),
     ("resource.k8s.io", "resourceslices"): _slice,
-    ("storage.k8s.io", "csinodes"): _for(" ".join(CHANGES), lambda node, request, feed: request.name == node),
-    ("storage.k8s.io", "volumeattachments"): _for("get", _is_on_node),
+    ("storage.k8s.io", "csinodes"): _for_verbs(" ".join(CHANGES), lambda node, request, feed: request.name == node),
+    ("storage.k8s.io", "volumeattachments"): _for_verbs("get", _is_on_node),
 }
 """The check for each API group and resource whose objects belong to nodes."""

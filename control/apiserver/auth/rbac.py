@@ -65,10 +65,10 @@ def rules_of(reference: rbac.RoleRef, namespace: str, feed: Feed) -> Iterator[rb
         return
     yield from role.rules
     if kind is CLUSTER_ROLES and role.HasField("aggregationRule"):
-        yield from _aggregated(role, feed)
+        yield from _aggregated_rules(role, feed)
 
 
-def _aggregated(role: rbac.ClusterRole, feed: Feed) -> Iterator[rbac.PolicyRule]:
+def _aggregated_rules(role: rbac.ClusterRole, feed: Feed) -> Iterator[rbac.PolicyRule]:
     """The rules of the roles whose labels ``role`` selects."""
     selectors = [from_message(selector) for selector in role.aggregationRule.clusterRoleSelectors]
     for entry in feed.cache(CLUSTER_ROLES).items(CLUSTER_ROLES.registry_prefix):

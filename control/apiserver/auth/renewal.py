@@ -13,7 +13,7 @@ from cryptography.hazmat.primitives.serialization import Encoding
 from control.api import errors, renewaltokens, times
 from control.api.kinds import by_name
 from control.api.nodes import CONTROL_PLANE, LEASE_NAMESPACE
-from control.apiserver.auth.revoked import admitted
+from control.apiserver.auth.revoked import require_not_revoked
 from control.apiserver.store.feed import Feed
 from control.apiserver.store.identity import User, user_of_der
 from control.apiserver.store.storage import key_of
@@ -34,7 +34,7 @@ def user_of_renewal_token(token: str, ca: Path | None, feed: Feed) -> User:
         raise errors.Unauthorized(f"the cluster has no worker node {user.node}")
     if certificate.not_valid_before_utc.timestamp() > now:
         user = replace(user, valid_from_s=0.0)  # the issuer's clock differs, so any revocation may be more recent
-    admitted(user, feed)
+    require_not_revoked(user, feed)
     lease = feed.cache(LEASES).get(key_of(LEASES, LEASE_NAMESPACE, user.node))
     if lease is not None and abs(times.seconds_since(lease.spec.renewTime, now)) < SILENT_S:
         raise errors.Unavailable(f"node {user.node} is sending heartbeats, so its kubelet renews the certificate")

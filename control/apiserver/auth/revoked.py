@@ -15,7 +15,7 @@ LIST = key_of(CONFIG_MAPS, revocations.NAMESPACE, revocations.NAME)
 _caller: ContextVar[User | None] = ContextVar("caller", default=None)
 
 
-def admitted(user: User, feed: Feed) -> User:
+def require_not_revoked(user: User, feed: Feed) -> User:
     """Return the authenticated user of the current request. Raises Unauthorized if the certificate is revoked."""
     _caller.set(user.asker or user)  # a web UI session may belong to an impersonated user
     check_caller(feed)

@@ -40,7 +40,7 @@ REVIEWS = (
 )
 HEALTH = "/healthz /livez /readyz /version /version/"
 SCALES = "deployments/scale replicasets/scale statefulsets/scale"
-INTO_PODS = "pods/attach pods/exec pods/portforward pods/proxy services/proxy"
+POD_ACCESS = "pods/attach pods/exec pods/portforward pods/proxy services/proxy"
 
 VIEW = (
     rule(
@@ -61,7 +61,7 @@ VIEW = (
 )
 EDIT = (
     *VIEW,
-    rule(f"{READ} {WRITE}", "", f"secrets {INTO_PODS}"),
+    rule(f"{READ} {WRITE}", "", f"secrets {POD_ACCESS}"),
     rule(WRITE, "", "configmaps events persistentvolumeclaims pods serviceaccounts services"),
     rule(WRITE, "", "replicationcontrollers replicationcontrollers/scale"),
     rule("create", "", "pods/eviction serviceaccounts/token"),
@@ -176,7 +176,7 @@ GROUPS = {
 }
 """The user and the groups that each role is bound to, by a binding of the same name."""
 
-TOO_WIDE = {
+LEGACY_EXCESS_RULES = {
     READ: {"csistoragecapacities", "leases", "localsubjectaccessreviews", "podtemplates"},
     f"{READ} {WRITE}": {
         *("podtemplates", "deployments/status", "jobs/status", "horizontalpodautoscalers/status", "ingresses/status"),
@@ -201,7 +201,7 @@ def built_in() -> Iterator[rbac.ClusterRole | rbac.ClusterRoleBinding]:
             yield rbac.ClusterRoleBinding(metadata={"name": name}, subjects=subjects, roleRef=reference)
 
 
-def restored(stored: rbac.ClusterRole) -> rbac.ClusterRole:
+def reconcile_role(stored: rbac.ClusterRole) -> rbac.ClusterRole:
     """Return a stored built-in role with all built-in rules, and those that an administrator has added."""
     role: rbac.ClusterRole = meta.copy_of(stored)
     role.metadata.resourceVersion = ""  # another server may be doing the same concurrently
@@ -213,7 +213,7 @@ def restored(stored: rbac.ClusterRole) -> rbac.ClusterRole:
         role.rules.extend(
             stored_rule
             for stored_rule in stored.rules
-            if TOO_WIDE.get(" ".join(stored_rule.verbs), set()).isdisjoint(stored_rule.resources)
+            if LEGACY_EXCESS_RULES.get(" ".join(stored_rule.verbs), set()).isdisjoint(stored_rule.resources)
         )
     annotations[AUTOUPDATE] = "true"
     role.rules.extend([default_rule for default_rule in ROLES[name] if default_rule not in role.rules])

@@ -6,7 +6,7 @@ from control.api import errors, times
 from control.api.kind import Kind
 from control.api.kinds import stored_kind
 from control.apiserver.objects.registry import Registry
-from control.apiserver.objects.versions import shown
+from control.apiserver.objects.versions import to_served_version
 from control.apiserver.store.cache import pack
 from control.apiserver.store.journal import Entry, Mark
 from control.apiserver.store.storage import Past
@@ -17,7 +17,7 @@ from protos.knarr import insight_pb2 as pb
 VERSIONS, WRITES = 50, 100
 """The default numbers of versions and writes to return."""
 
-Sees = Callable[[Kind, str], bool]
+CanRead = Callable[[Kind, str], bool]
 """Whether the caller may read the objects of a kind in a namespace."""
 
 
@@ -27,7 +27,7 @@ async def moment(registry: Registry, request: pb.MomentRequest) -> pb.Moment:
     first = journal.time_of(oldest) or journal.oldest
     now = await registry.revision()
     if request.resource_version:
-        revision = _number(request.resource_version)
+        revision = _parse_revision(request.resource_version)
         if revision > now:
             raise errors.BadRequest(f"version {revision} is in the future: the newest is {now}")
     elif request.time:
@@ -46,21 +46,21 @@ async def moment(registry: Registry, request: pb.MomentRequest) -> pb.Moment:
     at = entry or journal.time_of(revision)
     return pb.Moment(
         resource_version=str(revision),
-        time=_text(at.time_s) if at else times.format_seconds(times.now().seconds),
+        time=_format_time(at.time_s) if at else times.format_seconds(times.now().seconds),
         oldest_resource_version=str(oldest),
-        oldest_time=_text(first.time_s) if first else "",
+        oldest_time=_format_time(first.time_s) if first else "",
         kept_seconds=registry.kept_s,
     )
 
 
-def _number(text: str) -> int:
+def _parse_revision(text: str) -> int:
     if not text.isdecimal() or len(text) > 18:
         raise errors.BadRequest(f"{text[:40]!r} is not a valid version: use one that the server returned")
     return int(text)
 
 
 def _expired_message(oldest: int, first: Mark | None, kept_s: float) -> str:
-    since = f" (from {_text(first.time_s)})" if first else ""
+    since = f" (from {_format_time(first.time_s)})" if first else ""
     retention = times.human_duration(kept_s)
     return f"this version was compacted: the oldest available version is {oldest}{since}; the store keeps {retention}"
 
@@ -71,7 +71,7 @@ async def history(registry: Registry, kind: Kind, request: pb.HistoryRequest) ->
     past, oldest = await registry.past(stored, ref.namespace, ref.name)
     if not past:
         first = registry.journal.time_of(oldest)
-        since = f" since {_text(first.time_s)}, where its history begins" if first and oldest > 1 else ""
+        since = f" since {_format_time(first.time_s)}, where its history begins" if first and oldest > 1 else ""
         raise errors.NotFound(f'{kind.resource} "{ref.name}" not found, and there was none{since}')
     limit = request.limit or VERSIONS
     latest = past[-limit:]
@@ -81,17 +81,17 @@ async def history(registry: Registry, kind: Kind, request: pb.HistoryRequest) ->
     for entry in latest:
         version = _version(kind, ref.namespace, ref.name, entry.revision, journal_entries.get(entry.revision))
         if not version.time and (mark := registry.journal.time_of(entry.revision)):
-            version.time = _text(mark.time_s)
+            version.time = _format_time(mark.time_s)
         await _add_changes(version, before, entry, is_first=oldest > 1 and entry is past[0])
         if request.with_objects and (obj := entry.stored or (before and before.stored)):
-            version.content.CopyFrom(pack(shown(kind, obj.obj)))
+            version.content.CopyFrom(pack(to_served_version(kind, obj.obj)))
         versions.append(version)
         before = entry
     first = registry.journal.time_of(oldest)
     return pb.HistoryResponse(
         versions=reversed(versions),
         oldest_resource_version=str(oldest),
-        oldest_time=_text(first.time_s) if first else "",
+        oldest_time=_format_time(first.time_s) if first else "",
         is_cut=len(past) > limit or (past[0].stored is not None and oldest > 1 and past[0].revision <= oldest),
     )
 
@@ -110,7 +110,7 @@ def _create_revision(now: Past) -> int:
     return now.stored.created if now.stored else 0
 
 
-async def writes(registry: Registry, request: pb.ChangesRequest, can_read: Sees) -> pb.ChangesResponse:
+async def writes(registry: Registry, request: pb.ChangesRequest, can_read: CanRead) -> pb.ChangesResponse:
     """The most recent writes of the objects that the caller may read, newest first."""
     kinds_by_prefix = {kind.registry_prefix: kind for kind in registry.feed.kinds.stored()}
     locations: dict[str, tuple[Kind, str, str] | None] = {}
@@ -129,7 +129,7 @@ async def writes(registry: Registry, request: pb.ChangesRequest, can_read: Sees)
             and (not request.namespace or location[1] == request.namespace)
         )
 
-    after = _number(request.resource_version) if request.resource_version else 0
+    after = _parse_revision(request.resource_version) if request.resource_version else 0
     entries = await registry.journal.latest(request.limit or WRITES, after, matches)
     versions = [_version(*location, entry.revision, entry) for entry in entries if (location := locate(entry.key))]
     return pb.ChangesResponse(versions=versions)
@@ -149,7 +149,7 @@ def _version(kind: Kind, namespace: str, name: str, revision: int, entry: Entry 
     version = pb.Version(resource_version=str(revision), object=reference(kind, namespace, name))
     if entry is not None:
         version.time, version.verb, version.user, version.program = (
-            _text(entry.time_s),
+            _format_time(entry.time_s),
             entry.verb,
             entry.user,
             entry.program,
@@ -167,6 +167,6 @@ def reference(kind: Kind, namespace: str, name: str) -> pb.ObjectRef:
     return pb.ObjectRef(api_version=kind.api_version, kind=kind.kind, namespace=namespace, name=name)
 
 
-def _text(time_s: float) -> str:
+def _format_time(time_s: float) -> str:
     seconds, part = divmod(time_s, 1)
     return times.format_micros(int(seconds), int(part * 1e9))

@@ -18,7 +18,7 @@ from knarr.offload import compute
 from protos.knarr import insight_pb2 as pb
 
 if TYPE_CHECKING:
-    from control.insight.world import World
+    from control.insight.world import ClusterView
 
 
 async def moment(registry: Registry, user: User, request: pb.MomentRequest) -> pb.Moment:
@@ -28,7 +28,7 @@ async def moment(registry: Registry, user: User, request: pb.MomentRequest) -> p
 
 async def versions(registry: Registry, user: User, request: pb.HistoryRequest) -> pb.HistoryResponse:
     """The versions of one object."""
-    kind = _readable(registry, user, request.object)
+    kind = _require_readable(registry, user, request.object)
     return await history.history(registry, kind, request)
 
 
@@ -46,31 +46,31 @@ async def why(registry: Registry, user: User, request: pb.WhyRequest) -> pb.WhyR
     if request.verb:
         return _access(registry, user, request)
     from control.apiserver.explaining import view
-    from control.apiserver.explaining.observing import observed
-    from control.insight.gone import why_gone
+    from control.apiserver.explaining.observing import explain_with_node_data
+    from control.insight.gone import why_deleted
     from control.insight.why import why as explain
 
     namespace, name = request.object.namespace, request.object.name
     if not name:
         return await _problems(registry, user, request.object)
-    kind = _readable(registry, user, request.object)
+    kind = _require_readable(registry, user, request.object)
     await registry.feed.reach(await registry.revision(), FRESH_S)
     try:
         obj = await registry.get(kind, namespace, name)
     except errors.NotFound:
         past = await history.history(registry, kind, pb.HistoryRequest(object=request.object, with_objects=True))
         last = kind.message.FromString(past.versions[0].content.value)
-        return await compute(lambda: why_gone(last, past.versions, view.present(registry, user)))
+        return await compute(lambda: why_deleted(last, past.versions, view.current_snapshot(registry, user)))
     at_scheduling = (
         await _state_at_scheduling(registry, user, obj) if kind.native == "Pod" and obj.spec.nodeName else None
     )
     namespaced = [stored.resource for stored in registry.feed.kinds.stored() if stored.namespaced]
-    return await observed(registry, user, lambda world: explain(obj, world, at_scheduling, namespaced))
+    return await explain_with_node_data(registry, user, lambda world: explain(obj, world, at_scheduling, namespaced))
 
 
 async def _problems(registry: Registry, user: User, ref: pb.ObjectRef) -> pb.WhyResponse:
     """All problems in a namespace, which requires permission to list its pods; or all problems of one kind."""
-    from control.apiserver.explaining.observing import observed
+    from control.apiserver.explaining.observing import explain_with_node_data
     from control.apiserver.objects.pods import PODS
     from control.insight.overview import overview
 
@@ -80,10 +80,10 @@ async def _problems(registry: Registry, user: User, ref: pb.ObjectRef) -> pb.Why
     if stored_kind(kind) not in registry.feed.kinds.stored():
         raise errors.BadRequest(f"{kind.resource} are not stored, so they have no problems to list")
     await registry.feed.reach(await registry.revision(), FRESH_S)
-    return await observed(registry, user, lambda world: overview(world, namespace, plural))
+    return await explain_with_node_data(registry, user, lambda world: overview(world, namespace, plural))
 
 
-async def _state_at_scheduling(registry: Registry, user: User, pod: Any) -> "World | None":
+async def _state_at_scheduling(registry: Registry, user: User, pod: Any) -> "ClusterView | None":
     """The cluster state at the time when the scheduler chose the pod's node."""
     from control.apiserver.explaining import view
     from control.apiserver.objects.pods import PODS
@@ -92,7 +92,7 @@ async def _state_at_scheduling(registry: Registry, user: User, pod: Any) -> "Wor
     placed = next((at for at, entry in enumerate(past) if entry.stored and entry.stored.obj.spec.nodeName), 0)
     if placed == 0 or past[placed].revision <= oldest:
         return None
-    return await view.past(registry, user, past[placed].revision - 1, pod.metadata.creationTimestamp.seconds)
+    return await view.past_snapshot(registry, user, past[placed].revision - 1, pod.metadata.creationTimestamp.seconds)
 
 
 def _access(registry: Registry, user: User, request: pb.WhyRequest) -> pb.WhyResponse:
@@ -113,21 +113,21 @@ async def tree(registry: Registry, user: User, request: pb.TreeRequest) -> pb.Tr
     from control.apiserver.explaining import view
     from control.insight.tree import tree as grow
 
-    kind = _readable(registry, user, request.object)
+    kind = _require_readable(registry, user, request.object)
     await registry.feed.reach(await registry.revision(), FRESH_S)
     obj = await registry.get(kind, request.object.namespace, request.object.name)
     kinds = [stored.resource for stored in registry.feed.kinds.stored() if stored.native not in ("Event", "Lease")]
-    return await compute(lambda: pb.TreeResponse(root=grow(obj, view.present(registry, user), kinds)))
+    return await compute(lambda: pb.TreeResponse(root=grow(obj, view.current_snapshot(registry, user), kinds)))
 
 
 async def trace(registry: Registry, user: User, request: pb.TraceRequest) -> pb.TraceResponse:
     """The spans of all services for a pod, or for the newest pod of a workload."""
     from control.apiserver.explaining.trace import pod_of, trace_pod
 
-    kind, ref = _readable(registry, user, request.object), request.object
+    kind, ref = _require_readable(registry, user, request.object), request.object
     if kind.native != "Pod":
         ref = pod_of(registry, user, await registry.get(kind, ref.namespace, ref.name))
-        _readable(registry, user, ref)
+        _require_readable(registry, user, ref)
     return await trace_pod(registry, user, ref)
 
 
@@ -140,7 +140,7 @@ def _kind(registry: Registry, ref: pb.ObjectRef) -> Kind:
         raise errors.NotFound(str(err)) from err
 
 
-def _readable(registry: Registry, user: User, ref: pb.ObjectRef) -> Kind:
+def _require_readable(registry: Registry, user: User, ref: pb.ObjectRef) -> Kind:
     """Return the kind of an object, after checking that the caller may read it."""
     kind = _kind(registry, ref)
     authorize(user, Attributes.of("get", kind, ref.namespace, ref.name), registry.feed)

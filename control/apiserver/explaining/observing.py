@@ -10,46 +10,48 @@ from contextlib import suppress
 from typing import Any, TypeVar
 
 from control.api import errors, meta
-from control.api.nodes import machine_of
+from control.api.nodes import host_address
 from control.apiserver.auth.authorization import Attributes, is_allowed
-from control.apiserver.explaining.view import present
+from control.apiserver.explaining.view import current_snapshot
 from control.apiserver.nodes.kubelets import GrpcKubelet, Kubelet
 from control.apiserver.objects.pods import PODS
 from control.apiserver.objects.registry import Registry
 from control.apiserver.store.identity import User
-from control.insight.world import ABSENT, Question, World, log_lines, log_request
+from control.insight.world import ABSENT, ClusterView, NodeQuery, log_lines, log_request
 from knarr.offload import compute
 from protos.knarr import node_pb2, stream_pb2
 
 T = TypeVar("T")
 
-ANSWER_S = 3.0
+QUERY_TIMEOUT_S = 3.0
 """Timeout for one round of queries, in seconds."""
 ROUNDS = 2
 """A result may lead to another query."""
-QUESTIONS_MAX = 400
-MACHINES_MAX = 50
+QUERIES_MAX = 400
+HOSTS_MAX = 50
 
 
-async def observed(registry: Registry, user: User, explain: Callable[[World], T]) -> T:
+async def explain_with_node_data(registry: Registry, user: User, explain: Callable[[ClusterView], T]) -> T:
     """Run ``explain`` on the objects that ``user`` may read, with the results of its queries to the nodes."""
-    results, cluster = dict[Question, Any](), present(registry, None)
+    results, cluster = dict[NodeQuery, Any](), current_snapshot(registry, None)
 
-    def run_explanation() -> tuple[T, list[Question]]:
-        world = present(registry, user)  # a new snapshot: an interrupted explanation leaves the old one half read
+    def run_explanation() -> tuple[T, list[NodeQuery]]:
+        world = current_snapshot(
+            registry, user
+        )  # a new snapshot: an interrupted explanation leaves the old one half read
         world.answers.update(results)
         return explain(world), list(world.questions)
 
-    async def fetch(question: Question) -> None:
+    async def fetch(question: NodeQuery) -> None:
         name = "" if question.topic == "callers" else question.name
         if is_allowed(user, Attributes.of("get", PODS, question.namespace, name, "log"), registry.feed):
             with suppress(errors.ApiError, TimeoutError):
-                async with asyncio.timeout(ANSWER_S):
-                    results[question] = await _answer(registry, cluster, question)
+                async with asyncio.timeout(QUERY_TIMEOUT_S):
+                    results[question] = await _run_query(registry, cluster, question)
 
     for _ in range(ROUNDS):
         result, questions = await compute(run_explanation)
-        questions = questions[: QUESTIONS_MAX - len(results)]
+        questions = questions[: QUERIES_MAX - len(results)]
         if not questions:
             return result
         results.update(dict.fromkeys(questions))
@@ -57,7 +59,7 @@ async def observed(registry: Registry, user: User, explain: Callable[[World], T]
     return (await compute(run_explanation))[0]
 
 
-async def _answer(registry: Registry, cluster: World, question: Question) -> Any:
+async def _run_query(registry: Registry, cluster: ClusterView, question: NodeQuery) -> Any:
     key = f"{question.namespace}/{question.name}"
     if question.topic == "callers":
         return await _callers(registry, cluster, cluster.get("services", key))
@@ -74,7 +76,7 @@ async def _answer(registry: Registry, cluster: World, question: Question) -> Any
         return ABSENT
 
 
-async def _callers(registry: Registry, cluster: World, service: Any) -> list[node_pb2.Caller]:
+async def _callers(registry: Registry, cluster: ClusterView, service: Any) -> list[node_pb2.Caller]:
     """The callers that each host has seen. A connection to a service is tracked on the host where it arrives."""
     if service is None:
         return []
@@ -82,16 +84,16 @@ async def _callers(registry: Registry, cluster: World, service: Any) -> list[nod
     addresses = [
         address for address in (*service.spec.clusterIPs, *service.spec.externalIPs, *balancer_ips) if "." in address
     ]
-    hosts = {machine_of(node): node for node in cluster.list("nodes") if _is_ready(node)}
+    hosts = {host_address(node): node for node in cluster.list("nodes") if _is_ready(node)}
     callers: list[node_pb2.Caller] = []
 
     async def fetch(node: Any) -> None:
         with suppress(errors.ApiError):
             if isinstance(kubelet := _kubelet(registry, node), GrpcKubelet):
                 request = node_pb2.CallersRequest(addresses=addresses)
-                callers.extend((await kubelet.call("Callers", request, ANSWER_S - 1)).callers)
+                callers.extend((await kubelet.call("Callers", request, QUERY_TIMEOUT_S - 1)).callers)
 
-    await asyncio.gather(*map(fetch, list(hosts.values())[:MACHINES_MAX]))
+    await asyncio.gather(*map(fetch, list(hosts.values())[:HOSTS_MAX]))
     return callers
 
 

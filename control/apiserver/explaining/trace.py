@@ -13,7 +13,7 @@ from control.apiserver.explaining.history import history
 from control.apiserver.objects.pods import PODS
 from control.apiserver.objects.registry import Registry
 from control.apiserver.store.identity import User
-from control.insight.serving import selected
+from control.insight.serving import selected_pods
 from control.insight.timeline import seconds, text, timeline
 from control.insight.workloads import pods_of
 from protos.k8s.core_v1_pb2 import Endpoints
@@ -28,7 +28,7 @@ SERVICES = 5
 
 def pod_of(registry: Registry, user: User, obj: Any) -> pb.ObjectRef:
     """The newest pod of a workload. Raises BadRequest."""
-    world = view.present(registry, user)
+    world = view.current_snapshot(registry, user)
     pods = pods_of(obj, world)
     if not pods:
         raise errors.BadRequest(f"{obj.metadata.name} has no pod to trace: specify a pod")
@@ -45,10 +45,10 @@ async def trace_pod(registry: Registry, user: User, ref: pb.ObjectRef) -> pb.Tra
     pod = PODS.message.FromString(versions[-1].content.value)
     response = pb.TraceResponse(trace_id=pod.metadata.uid.replace("-", ""))
     calls = await _calls(registry, pod, response)
-    events = view.present(registry, user).events(pod)
+    events = view.current_snapshot(registry, user).events(pod)
     _measure_pulls(calls, events)
     causes = await _causes(registry, user, pod, seconds(versions[0].time)) if versions[0].time else []
-    served = [version async for version in _served(registry, user, pod, int(versions[0].resource_version))]
+    served = [version async for version in _endpoint_writes(registry, user, pod, int(versions[0].resource_version))]
     response.spans.extend(timeline(causes, versions, calls, served, _first_connection(events)))
     if causes and causes[0].trace_id:
         response.trace_id = causes[0].trace_id
@@ -107,9 +107,9 @@ async def _causes(registry: Registry, user: User, obj: Any, time_s: float) -> li
     return [*await _causes(registry, user, owner_object, seconds(cause.time)), cause]
 
 
-async def _served(registry: Registry, user: User, pod: Any, since: int) -> Any:
+async def _endpoint_writes(registry: Registry, user: User, pod: Any, since: int) -> Any:
     """For each service of a pod, the first write of its Endpoints that contained the pod's address."""
-    world = view.present(registry, user)
+    world = view.current_snapshot(registry, user)
     services = [s for s in world.list("services", pod.metadata.namespace) if pod.metadata.name in _names(s, world)]
     for service in services[:SERVICES]:
         past, _ = await registry.past(ENDPOINTS, service.metadata.namespace, service.metadata.name)
@@ -121,7 +121,7 @@ async def _served(registry: Registry, user: User, pod: Any, since: int) -> Any:
 
 
 def _names(service: Any, world: Any) -> Iterator[str]:
-    return (pod.metadata.name for pod in selected(service, world))
+    return (pod.metadata.name for pod in selected_pods(service, world))
 
 
 def _has(endpoints: Endpoints, uid: str) -> bool:

@@ -12,9 +12,9 @@ from control.apiserver.objects.reading import select
 from control.apiserver.objects.registry import Registry
 from control.apiserver.store.identity import AUTHENTICATED, User
 from control.apiserver.store.storage import prefix_of
-from control.insight.world import World
+from control.insight.world import ClusterView
 
-PLACING = ("nodes", "pods", "namespaces", "persistentvolumeclaims", "persistentvolumes", "storageclasses")
+SCHEDULING_KINDS = ("nodes", "pods", "namespaces", "persistentvolumeclaims", "persistentvolumes", "storageclasses")
 """The kinds that decide where a pod runs."""
 
 
@@ -23,7 +23,7 @@ def _can_list(registry: Registry, user: User, kind: Kind, namespace: str) -> boo
     return not user.node and is_allowed(user, Attributes.of("list", kind, namespace), registry.feed)
 
 
-def present(registry: Registry, user: User | None) -> World:
+def current_snapshot(registry: Registry, user: User | None) -> ClusterView:
     """The current cluster state. Without a user it has every object, and must not be exposed in a response."""
 
     def read(kind: Kind, namespace: str) -> Sequence[Any] | None:
@@ -39,14 +39,14 @@ def present(registry: Registry, user: User | None) -> World:
             return False
         return is_allowed(User(account, groups), Attributes(verb, resource, group, namespace), registry.feed)
 
-    return World(read, time.time(), registry.feed.kinds, allows)
+    return ClusterView(read, time.time(), registry.feed.kinds, allows)
 
 
-async def past(registry: Registry, user: User, revision: int, then: float) -> World | None:
+async def past_snapshot(registry: Registry, user: User, revision: int, then: float) -> ClusterView | None:
     """The objects that decided where pods run, at a revision; None if the store no longer has it."""
     by_kind: dict[Kind, Sequence[Any] | None] = {}
     try:
-        for plural in PLACING:
+        for plural in SCHEDULING_KINDS:
             kind = by_name(plural)
             can_list = _can_list(registry, user, kind, "")
             by_kind[kind] = (
@@ -63,4 +63,4 @@ async def past(registry: Registry, user: User, revision: int, then: float) -> Wo
             objects if objects is None or not namespace else [o for o in objects if o.metadata.namespace == namespace]
         )
 
-    return World(read, then)
+    return ClusterView(read, then)

@@ -40,7 +40,7 @@ async def bootstrap(registry: Registry, port: int, for_pods: tuple[str, int] | N
     await _ensure(registry, _ingress_class())
     await asyncio.gather(*(_ensure(registry, role) for role in roles.built_in()))
     for name in roles.ROLES:
-        await registry.change(CLUSTER_ROLES, "", name, roles.restored, WriteOptions())
+        await registry.change(CLUSTER_ROLES, "", name, roles.reconcile_role, WriteOptions())
     for kind in (PriorityLevelConfiguration, FlowSchema):  # a schema's status reports whether its level exists
         await asyncio.gather(*(_ensure(registry, flow) for flow in flows.built_in() if isinstance(flow, kind)))
     for name, value in priorities.SYSTEM.items():

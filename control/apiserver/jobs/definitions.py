@@ -31,7 +31,7 @@ async def run_definition_lifecycle(registry: Registry) -> None:
             try:
                 if meta.is_deleting(item.obj):
                     is_deleting = True
-                    await _empty(registry, item.obj)
+                    await _delete_objects(registry, item.obj)
                 elif not meta.condition_is(item.obj.status.conditions, "NamesAccepted") or warnings_of(item.obj):
                     await registry.update(_copy_without_version(item.obj), "status")
             except errors.NotFound:
@@ -45,7 +45,7 @@ async def run_definition_lifecycle(registry: Registry) -> None:
             await cache.changed(changes)  # there may have been changes during this round
 
 
-async def _empty(registry: Registry, definition: CustomResourceDefinition) -> None:
+async def _delete_objects(registry: Registry, definition: CustomResourceDefinition) -> None:
     """Delete the objects of a definition. When none is left, remove our finalizer from it."""
     if CLEANUP not in definition.metadata.finalizers:
         return

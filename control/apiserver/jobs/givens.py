@@ -22,7 +22,7 @@ from protos.k8s.rbac_v1_pb2 import Role
 
 log = logging.getLogger(__name__)
 
-CONCERNED = (NAMESPACES, *map(by_name, ("serviceaccounts", "configmaps", "roles")))
+WATCHED_KINDS = (NAMESPACES, *map(by_name, ("serviceaccounts", "configmaps", "roles")))
 """The kinds whose changes can leave a namespace without a default object."""
 
 CONFIG_MAPS = by_name("configmaps")
@@ -31,7 +31,7 @@ RESYNC_S = 300.0
 """Longest time between two rounds, seconds."""
 
 
-async def run_givens(registry: Registry, read_ca: Callable[[], str]) -> None:
+async def run_namespace_defaults(registry: Registry, read_ca: Callable[[], str]) -> None:
     """Keep the default objects in every namespace until cancelled. ``read_ca`` returns the CA's current PEM."""
     feed = registry.feed
     await feed.ready.wait()
@@ -47,7 +47,7 @@ async def run_givens(registry: Registry, read_ca: Callable[[], str]) -> None:
         except errors.ApiError:  # the caches no longer have all changes
             cursors = []
         if not cursors:
-            cursors = [feed.cache(kind).cursor(seen) for kind in CONCERNED]
+            cursors = [feed.cache(kind).cursor(seen) for kind in WATCHED_KINDS]
             waiting.update(entry.obj.metadata.name for entry in feed.cache(NAMESPACES).items(""))
         for name in sorted(waiting):
             namespace = feed.cache(NAMESPACES).get(key_of(NAMESPACES, "", name))
@@ -69,7 +69,7 @@ async def _ensure_defaults(registry: Registry, namespace: str, ca: str) -> bool:
     published = registry.feed.cache(CONFIG_MAPS).get(key_of(CONFIG_MAPS, namespace, ROOT_CA))
     if published is not None and covers(published.data.get(CA_KEY, ""), ca):
         ca = published.data[CA_KEY]  # each control plane extends the CA on its own: do not undo another's write
-    for desired in _givens(namespace, ca):
+    for desired in _default_objects(namespace, ca):
         kind, name = by_message(desired), desired.metadata.name
         current = registry.feed.cache(kind).get(key_of(kind, namespace, name))
         try:
@@ -86,7 +86,7 @@ async def _ensure_defaults(registry: Registry, namespace: str, ca: str) -> bool:
     return is_done
 
 
-def _givens(namespace: str, ca: str) -> Iterator[ServiceAccount | ConfigMap | Role]:
+def _default_objects(namespace: str, ca: str) -> Iterator[ServiceAccount | ConfigMap | Role]:
     yield ServiceAccount(metadata=ObjectMeta(name=DEFAULT, namespace=namespace))
     yield ConfigMap(metadata=ObjectMeta(name=ROOT_CA, namespace=namespace), data={CA_KEY: ca})
     if namespace == "kube-system":

@@ -24,7 +24,7 @@ log = logging.getLogger(__name__)
 RESYNC_S = 5.0
 """Longest time between two rounds while a namespace is terminating, seconds."""
 
-AT_ONCE = 10
+CONCURRENCY = 10
 """How many namespaces are processed concurrently, as in Kubernetes."""
 
 DISCOVERED, PARSED = "All resources successfully discovered", "All legacy kube types successfully parsed"
@@ -33,7 +33,7 @@ FINALIZERS, FINISHED = "Some content in the namespace has finalizers", "All cont
 
 
 @dataclass
-class Left:
+class RemainingContent:
     """The content of a namespace after a round: objects by resource and by finalizer, and deletion errors."""
 
     objects: Counter[str] = field(default_factory=Counter)
@@ -76,7 +76,7 @@ class Left:
 
 async def run_namespace_lifecycle(registry: Registry) -> None:
     """Empty and remove terminating namespaces until cancelled. A slow namespace does not block the others."""
-    cache, semaphore = registry.feed.cache(NAMESPACES), asyncio.Semaphore(AT_ONCE)
+    cache, semaphore = registry.feed.cache(NAMESPACES), asyncio.Semaphore(CONCURRENCY)
     active: set[str] = set()
 
     async def follow(key: str, uid: str) -> None:
@@ -103,7 +103,7 @@ def _terminating(namespace: Namespace) -> Iterator[tuple[tuple[str, str], int]]:
 
 
 async def _empty(registry: Registry, namespace: Namespace) -> None:
-    name, remaining = namespace.metadata.name, Left()
+    name, remaining = namespace.metadata.name, RemainingContent()
     try:
         kinds = [kind for kind in registry.feed.kinds.stored() if kind.namespaced]
         for kind in sorted(kinds, key=lambda kind: kind.native != "Pod"):
@@ -122,7 +122,7 @@ async def _empty(registry: Registry, namespace: Namespace) -> None:
         log.warning("cannot empty a namespace yet", extra={"namespace": name, "cause": err.message})
 
 
-async def _delete(registry: Registry, selection: Selection, remaining: Left) -> None:
+async def _delete(registry: Registry, selection: Selection, remaining: RemainingContent) -> None:
     """Delete the objects of one kind, and add to ``left`` those that are still there."""
     if not registry.feed.cache(selection.kind).count(selection.prefix):
         return
@@ -135,7 +135,7 @@ async def _delete(registry: Registry, selection: Selection, remaining: Left) -> 
         log.warning("cannot empty a namespace yet", extra={"namespace": selection.namespace, "cause": err.message})
 
 
-async def _delete_aggregated(registry: Registry, namespace: str, remaining: Left) -> None:
+async def _delete_aggregated(registry: Registry, namespace: str, remaining: RemainingContent) -> None:
     """Delete the objects that extension API servers have in the namespace."""
     if registry.elsewhere is None:
         return
@@ -148,7 +148,7 @@ async def _delete_aggregated(registry: Registry, namespace: str, remaining: Left
         remaining.unknown = err.message
 
 
-async def _update_conditions(registry: Registry, namespace: Namespace, remaining: Left) -> None:
+async def _update_conditions(registry: Registry, namespace: Namespace, remaining: RemainingContent) -> None:
     """Write the conditions if they differ."""
     changed: Namespace = meta.copy_of(namespace)
     changed.metadata.resourceVersion = ""

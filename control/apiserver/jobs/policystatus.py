@@ -69,20 +69,21 @@ async def complete_policy(server: Registry, policy: ValidatingAdmissionPolicy) -
 
 
 def _warnings(spec: Any, kinds: list[Kind], params: Kind | None) -> Iterator[ExpressionWarning]:
-    from control.api.cel.budget import Failed
+    from control.api.cel.budget import ExpressionError
     from control.api.cel.checker import check
     from control.api.cel.declarations import policy_scope, with_variables
     from control.api.cel.schemas import type_of
     from control.api.cel.types import DYN, Type
     from control.api.schemas import name_of, schemas_of
-    from control.api.validation.faults import Faults
+    from control.api.validation.faults import FieldErrors
 
     def cel_type(kind: Kind | None) -> Type:
         schemas = schemas_of([kind] if kind else [])
         return (kind and type_of(schemas[name_of(kind)], name_of(kind), schemas)) or DYN
 
     scopes = [
-        with_variables(policy_scope(spec, cel_type(kind), cel_type(params)), spec.variables, Faults()) for kind in kinds
+        with_variables(policy_scope(spec, cel_type(kind), cel_type(params)), spec.variables, FieldErrors())
+        for kind in kinds
     ]
     for index, validation in enumerate(spec.validations):
         for field, text in (("expression", validation.Expression), ("messageExpression", validation.messageExpression)):
@@ -90,7 +91,7 @@ def _warnings(spec: Any, kinds: list[Kind], params: Kind | None) -> Iterator[Exp
             for kind, scope in zip(kinds, scopes, strict=True) if text else ():
                 try:
                     check(text, scope)
-                except Failed as err:
+                except ExpressionError as err:
                     problems.append(f"{kind.group}/{kind.version}, Kind={kind.kind}: {err}\n")
             if problems:
                 yield ExpressionWarning(fieldRef=f"spec.validations[{index}].{field}", warning="\n".join(problems))

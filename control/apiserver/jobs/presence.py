@@ -30,7 +30,7 @@ log = logging.getLogger(__name__)
 PREFIX = b"/registry/masterleases/"
 TTL_S, ROUND_S = 15, 5.0
 """How long a dead server's key remains, and how often each server checks for others, in seconds."""
-SILENCE_S = 10.0
+STORE_TIMEOUT_S = 10.0
 """After this time without a response from the store, watches are closed, because clients could not detect that they
 are stale. On a slow host, one response can take seconds."""
 WRITE_TRIES = 5
@@ -64,7 +64,7 @@ def endpoints_of(servers: Iterable[Address]) -> tuple[Endpoints, dict[str, Endpo
     return endpoints, slices
 
 
-class Presence:
+class EndpointReconciler:
     """Registers this apiserver in the endpoints. ``address`` is None if pods cannot reach it."""
 
     def __init__(self, etcd: Client, registry: Registry, address: Address | None) -> None:
@@ -79,12 +79,12 @@ class Presence:
         while not self._is_leaving:
             await asyncio.sleep(ROUND_S)
             try:
-                async with asyncio.timeout(SILENCE_S):
+                async with asyncio.timeout(STORE_TIMEOUT_S):
                     await self._reconcile()
                 feed.resume()
             except (errors.ApiError, etcd_errors.EtcdError, TimeoutError) as err:
                 log.info("cannot update the endpoints of the apiservers yet", extra={"cause": str(err)})
-                if time.monotonic() - self._last_response_at > SILENCE_S:
+                if time.monotonic() - self._last_response_at > STORE_TIMEOUT_S:
                     feed.suspend()
 
     async def enter(self) -> None:

@@ -4,7 +4,7 @@ import asyncio
 import logging
 
 from control.api import errors, meta, quotas
-from control.apiserver.admission.admission import QUOTAS, counted
+from control.apiserver.admission.admission import QUOTAS, quota_usage
 from control.apiserver.objects.registry import Registry
 from protos.k8s.core_v1_pb2 import ResourceQuota
 
@@ -34,7 +34,7 @@ async def run_quota_counting(registry: Registry) -> None:
 
 async def _count(registry: Registry, quota: ResourceQuota) -> None:
     changed: ResourceQuota = meta.copy_of(quota)
-    changed.status.CopyFrom(quotas.status_of(quota, quotas.used(quota, counted(quota, registry.feed))))
+    changed.status.CopyFrom(quotas.status_of(quota, quotas.used(quota, quota_usage(quota, registry.feed))))
     if meta.equal(changed, quota):
         return
     try:

@@ -13,7 +13,7 @@ from typing import Any
 
 from control.api import errors, meta, times
 from control.api.kinds import by_name
-from control.apiserver.objects.addresses import MANAGER, OURS
+from control.apiserver.objects.addresses import ALLOCATOR_NAME, MANAGER
 from control.apiserver.objects.clusterips import (
     ADDRESSES,
     FINALIZER,
@@ -21,7 +21,7 @@ from control.apiserver.objects.clusterips import (
     RANGES,
     SERVICES,
     addresses_of,
-    doubles,
+    find_duplicates,
     in_use,
 )
 from control.apiserver.objects.registry import DeleteOptions, Registry
@@ -34,7 +34,7 @@ log = logging.getLogger(__name__)
 EVENTS = by_name("events")
 REPAIR_S = 60.0
 """Time between two rounds of repairs, seconds."""
-ENDING_S = 2.0
+TERMINATING_S = 2.0
 """The interval while a deleted range waits for the last services that use its addresses."""
 
 
@@ -49,7 +49,7 @@ async def run_ranges(registry: Registry) -> None:
         await _log_api_errors(repair(registry))
         is_terminating = any(meta.is_deleting(entry.obj) for entry in ranges.items(RANGES.registry_prefix))
         with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(ENDING_S if is_terminating else REPAIR_S):
+            async with asyncio.timeout(TERMINATING_S if is_terminating else REPAIR_S):
                 await ranges.changed(changes)
 
 
@@ -77,12 +77,12 @@ async def _sync_ranges(registry: Registry) -> None:
         ranges.append(await registry.create(ServiceCIDR(metadata={"name": NAME}, spec={"cidrs": [cidr]})))
     for range_ in ranges:
         if meta.is_deleting(range_):
-            await _end(registry, range_)
+            await _finalize(registry, range_)
         elif meta.find_condition(range_.status.conditions, "Ready") is None:  # stored by an earlier release
             await _set_ready(registry, range_, "True", "InUse", "services get addresses of this range")
 
 
-async def _end(registry: Registry, deleted: ServiceCIDR) -> None:
+async def _finalize(registry: Registry, deleted: ServiceCIDR) -> None:
     """Remove the finalizer of a deleted range once no address depends on it."""
     if remaining := in_use(deleted, registry.feed):
         message = (
@@ -109,9 +109,9 @@ async def repair(registry: Registry) -> None:
     desired = await compute(
         lambda: {address.metadata.name: address for service in services for address in addresses_of(service)}
     )
-    duplicates = await compute(lambda: list(doubles(services)))
+    duplicates = await compute(lambda: list(find_duplicates(services)))
     for name, old in existing.items():
-        if name not in desired and old.metadata.labels.get(MANAGER) == OURS:
+        if name not in desired and old.metadata.labels.get(MANAGER) == ALLOCATOR_NAME:
             await _log_api_errors(registry.delete(ADDRESSES, "", name, DeleteOptions(uid=old.metadata.uid)))
     for name, new in desired.items():
         if name not in existing:

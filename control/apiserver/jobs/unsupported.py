@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from control.api import errors, meta
-from control.api.events import event_about, reference_to
+from control.api.events import new_event, reference_to
 from control.api.kinds import SERVED
 from control.api.support.check import Finding, find_unsupported
 from control.apiserver.objects.registry import Registry
@@ -57,6 +57,6 @@ def _without_inherited(findings: Sequence[Finding], controller: Any | None) -> l
 
 def _create_event(obj: Any, findings: Sequence[Finding]) -> Any:
     message, now = "; ".join(map(str, findings))[:MESSAGE_MAX], time.time()
-    event = event_about(reference_to(obj), "Warning", REASON, message, now, "apiserver")
+    event = new_event(reference_to(obj), "Warning", REASON, message, now, "apiserver")
     event.metadata.name = f"{obj.metadata.name[:NAME_PREFIX_MAX].rstrip('.-').lower()}.{int(now * 1e9):x}"
     return event

@@ -19,7 +19,7 @@ from control.api import errors, times
 from control.relay import StreamFailed
 from knarr.rpc.serving import open_channel
 from knarr.rpc.tls import TLS, Reloading
-from knarr.streams.spdy.opening import Refused, connect
+from knarr.streams.spdy.opening import UpgradeRefused, connect
 from protos.knarr import node_pb2 as pb
 from protos.knarr import stream_pb2 as stream
 from protos.knarr.insight_pb2 import Span
@@ -107,7 +107,7 @@ class GrpcKubelet:
         try:
             return await getattr(self.stub, rpc)(request, timeout=timeout_s)
         except grpc.aio.AioRpcError as err:
-            raise _failure(err) from err
+            raise _to_api_error(err) from err
 
 
 async def _bidirectional(call: Any, first: Any, rest: AsyncIterator[Any]) -> AsyncIterator[Any]:
@@ -137,7 +137,7 @@ async def _responses(call: Any) -> AsyncIterator[Any]:
         async for message in call:
             yield message
     except grpc.aio.AioRpcError as err:
-        raise _failure(err) from err
+        raise _to_api_error(err) from err
     finally:
         call.cancel()
 
@@ -150,13 +150,13 @@ _GRPC_ERRORS: dict[grpc.StatusCode, type[errors.ApiError]] = {
 }
 
 
-def _failure(err: grpc.aio.AioRpcError) -> errors.ApiError:
+def _to_api_error(err: grpc.aio.AioRpcError) -> errors.ApiError:
     if err.code() is grpc.StatusCode.UNAVAILABLE:
-        return _silent(err.details())
+        return _unavailable(err.details())
     return _GRPC_ERRORS.get(err.code(), errors.InternalError)(str(err.details()))
 
 
-def _silent(cause: object) -> errors.ApiError:
+def _unavailable(cause: object) -> errors.ApiError:
     if "CERTIFICATE_VERIFY_FAILED" in str(cause):
         remedy = "set serverTLSBootstrap: true in its configuration and restart it"
         return errors.Unavailable(f"the kubelet's certificate is not signed by the cluster's CA: {remedy} ({cause})")
@@ -194,7 +194,7 @@ class HttpKubelet:
             async with asyncio.timeout(timeout_s), aclosing(self._get(f"{self._url}/stats/summary", {})) as chunks:
                 return stats_of(json.loads(b"".join([data async for data in chunks])))
         except (TimeoutError, ValueError) as err:
-            raise _silent(err or "timeout") from err
+            raise _unavailable(err or "timeout") from err
 
     async def spans(self, uid: str, timeout_s: float) -> Sequence[Span]:
         """See Kubelet."""
@@ -242,11 +242,11 @@ class HttpKubelet:
         try:
             async with self._session.get(url, params=query, ssl=self._tls or True) as response:
                 if response.status != 200:
-                    raise refusal(response.status, (await response.text()).strip())
+                    raise error_for_status(response.status, (await response.text()).strip())
                 async for data in response.content.iter_any():
                     yield data
         except aiohttp.ClientError as err:
-            raise _silent(err) from err
+            raise _unavailable(err) from err
 
 
 def _path(*names: str) -> str:
@@ -290,7 +290,7 @@ def _usage(stats: dict[str, Any]) -> pb.Usage:
     )
 
 
-def refusal(code: int, text: str) -> errors.ApiError:
+def error_for_status(code: int, text: str) -> errors.ApiError:
     """The error for a kubelet's HTTP status."""
     if code in (401, 403):
         return errors.InternalError(f"the kubelet rejected the apiserver's client certificate: {text}")
@@ -302,9 +302,9 @@ def _translate_errors() -> Iterator[None]:
     """Within the block, the failures of a stream become ApiErrors."""
     try:
         yield
-    except Refused as err:
-        raise refusal(err.code, str(err)) from err
+    except UpgradeRefused as err:
+        raise error_for_status(err.code, str(err)) from err
     except StreamFailed as err:
         raise errors.InternalError(str(err)) from err
     except OSError as err:
-        raise _silent(err) from err
+        raise _unavailable(err) from err

@@ -9,7 +9,7 @@ from typing import Any
 
 from control.api import errors
 from control.api.kinds import by_name
-from control.api.nodes import HOLLOW, is_ours
+from control.api.nodes import HOLLOW, runs_knarr_kubelet
 from control.apiserver.nodes.kubelets import GrpcKubelet, HttpKubelet, Kubelet
 from control.apiserver.objects.registry import Registry
 from control.relay import deliver
@@ -21,7 +21,7 @@ from protos.knarr.insight_pb2 import Span
 PODS, NODES = by_name("pods"), by_name("nodes")
 SPANS_S = 0.5
 """Timeout for fetching a kubelet's recent calls, in seconds."""
-ENDED = "the API server that relayed this stream is stopping: run the command again to use another one"
+SHUTTING_DOWN = "the API server that relayed this stream is stopping: run the command again to use another one"
 """The error for streams at shutdown. Input that a container has received cannot be replayed through another server."""
 ADDRESS_TYPES = ("InternalIP", "Hostname", "ExternalIP")
 
@@ -101,10 +101,10 @@ class NodeRelay:
 
     async def _resolve(self, namespace: str, name: str) -> tuple[Pod, Kubelet]:
         """The pod and its kubelet. Raises NotFound, BadRequest, Unavailable."""
-        pod, node = await self.place_of(namespace, name)
+        pod, node = await self.pod_and_node(namespace, name)
         return pod, self.kubelet_of(node)
 
-    async def place_of(self, namespace: str, name: str) -> tuple[Pod, Node]:
+    async def pod_and_node(self, namespace: str, name: str) -> tuple[Pod, Node]:
         """A pod and its node. Raises NotFound, BadRequest."""
         pod: Pod = await self._registry.get(PODS, namespace, name)
         if not pod.spec.nodeName:
@@ -121,14 +121,14 @@ class NodeRelay:
         except (errors.ApiError, asyncio.CancelledError) as err:  # the second if grpc has cancelled its call, not us
             task = asyncio.current_task()
             if self._is_closed and task is not None and not task.cancelling():
-                raise errors.Unavailable(ENDED) from err
+                raise errors.Unavailable(SHUTTING_DOWN) from err
             raise
 
     def kubelet_of(self, node: Node) -> Kubelet:
         """The kubelet of a node. Raises Unavailable if the node has no address for it, or after ``aclose``."""
         if self._is_closed:
-            raise errors.Unavailable(ENDED)
-        key = kubelet_address(node), is_ours(node)
+            raise errors.Unavailable(SHUTTING_DOWN)
+        key = kubelet_address(node), runs_knarr_kubelet(node)
         if key not in self._kubelets:
             self._kubelets[key] = (GrpcKubelet if key[1] else HttpKubelet)(key[0], self._tls)
         return self._kubelets[key]

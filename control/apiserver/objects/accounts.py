@@ -29,8 +29,8 @@ SECRETS = by_name("secrets")
 ACCOUNTS, PODS, NODES = by_name("serviceaccounts"), by_name("pods"), by_name("nodes")
 EXTRA = "authentication.kubernetes.io/"
 """Prefix of the keys in a user's ``extra`` attributes."""
-LIFE_S, LIFE_S_MIN, LIFE_S_MAX = 3600, 600, 1 << 32
-EXTENDED_LIFE_S = 365 * 86400
+LIFETIME_S, LIFETIME_S_MIN, LIFETIME_S_MAX = 3600, 600, 1 << 32
+EXTENDED_LIFETIME_S = 365 * 86400
 """The real lifetime of a pod's default token, for programs that read it only once."""
 
 
@@ -43,9 +43,9 @@ async def create_token(
     response: TokenRequest = meta.copy_of(request)
     spec = response.spec
     if not spec.HasField("expirationSeconds"):
-        spec.expirationSeconds = LIFE_S
-    if not LIFE_S_MIN <= spec.expirationSeconds <= LIFE_S_MAX:
-        message = f"Invalid value: {spec.expirationSeconds}: must be between {LIFE_S_MIN} and {LIFE_S_MAX}"
+        spec.expirationSeconds = LIFETIME_S
+    if not LIFETIME_S_MIN <= spec.expirationSeconds <= LIFETIME_S_MAX:
+        message = f"Invalid value: {spec.expirationSeconds}: must be between {LIFETIME_S_MIN} and {LIFETIME_S_MAX}"
         raise errors.invalid(ACCOUNTS, name, [errors.Cause("FieldValueInvalid", message, "spec.expirationSeconds")])
     if not spec.audiences:
         spec.audiences.append(ISSUER)
@@ -60,10 +60,10 @@ async def create_token(
     if user.node:
         _check_node(registry, user, account, pod, request)
     now, lifetime_s = int(time.time()), spec.expirationSeconds
-    if pod is not None and lifetime_s == automount.LIFE_S and set(spec.audiences) == {ISSUER}:
+    if pod is not None and lifetime_s == automount.TOKEN_LIFETIME_S and set(spec.audiences) == {ISSUER}:
         bound["warnafter"], lifetime_s = (
             now + lifetime_s,
-            EXTENDED_LIFE_S,
+            EXTENDED_LIFETIME_S,
         )  # the response still names the requested lifetime
     claims = {
         "aud": list(spec.audiences),
@@ -88,7 +88,7 @@ def token_for_secret(registry: Registry, account: core.ServiceAccount, secret: c
     now = int(time.time())
     claims = {
         "aud": [ISSUER],
-        "exp": now + LIFE_S_MAX,
+        "exp": now + LIFETIME_S_MAX,
         "iat": now,
         "iss": ISSUER,
         "jti": str(uuid.uuid4()),

@@ -8,7 +8,7 @@ import random
 from collections.abc import Callable, Container, Iterator, Sequence
 
 from control.api.errors import Cause, InternalError
-from control.api.validation.service import HEADLESS, NODE_PORTS, wants_health_port
+from control.api.validation.service import HEADLESS, NODE_PORTS, needs_health_port
 from protos.k8s.core_v1_pb2 import Service, ServiceSpec
 
 Network = ipaddress.IPv4Network | ipaddress.IPv6Network
@@ -17,7 +17,7 @@ NODE_PORT_RANGE = range(30000, 32768)
 FAMILIES = {"IPv4": 4, "IPv6": 6}
 FAMILY_FIELDS = ("ipFamilyPolicy", "ipFamilies", "clusterIPs")
 NO_DUAL_STACK = "this cluster is not configured for dual-stack services"
-MANAGER, OURS = "ipaddress.kubernetes.io/managed-by", "ipallocator.k8s.io"
+MANAGER, ALLOCATOR_NAME = "ipaddress.kubernetes.io/managed-by", "ipallocator.k8s.io"
 """The label of the IPAddress objects that represent the addresses of services."""
 
 
@@ -118,19 +118,19 @@ class Allocator:
     def _check_families(self, spec: ServiceSpec) -> None:
         """Require a single IP family for which the cluster has a range. Validation checks the syntax."""
         if spec.ipFamilyPolicy == "RequireDualStack":
-            raise _refused("spec.ipFamilyPolicy", spec.ipFamilyPolicy, NO_DUAL_STACK)
+            raise _not_available("spec.ipFamilyPolicy", spec.ipFamilyPolicy, NO_DUAL_STACK)
         for label, values in (("IP families", spec.ipFamilies), ("cluster IPs", spec.clusterIPs)):
             if spec.ipFamilyPolicy == "SingleStack" and len({*values}) == 2:
                 message = f"must be 'RequireDualStack' or 'PreferDualStack' when multiple {label} are specified"
-                raise _refused("spec.ipFamilyPolicy", spec.ipFamilyPolicy, message)
+                raise _not_available("spec.ipFamilyPolicy", spec.ipFamilyPolicy, message)
         versions = {network.version for network in (self.network, *self.more)}
         for index, family in enumerate(spec.ipFamilies):
             is_explicit = index == 0 and spec.clusterIP not in ("", HEADLESS)
             if family in FAMILIES and FAMILIES[family] not in versions and not is_explicit:
-                raise _refused(f"spec.ipFamilies[{index}]", family, "not configured on this cluster")
+                raise _not_available(f"spec.ipFamilies[{index}]", family, "not configured on this cluster")
         for name, values in (("ipFamilies", spec.ipFamilies), ("clusterIPs", spec.clusterIPs)):
             if len({*values}) == 2 and HEADLESS not in values:
-                raise _refused(f"spec.{name}[1]", values[1], NO_DUAL_STACK)
+                raise _not_available(f"spec.{name}[1]", values[1], NO_DUAL_STACK)
 
     def _check_ip(self, text: str, taken: _Taken) -> None:
         try:
@@ -140,9 +140,9 @@ class Allocator:
         ranges = (self.network, *self.more)
         if not any(ip in network for network in ranges):
             description = f"range {self.network}" if len(ranges) == 1 else f"ranges {', '.join(map(str, ranges))}"
-            raise _refused("spec.clusterIP", text, f"the provided IP is not in the service {description}")
+            raise _not_available("spec.clusterIP", text, f"the provided IP is not in the service {description}")
         if text in taken:
-            raise _refused("spec.clusterIP", text, "provided IP is already allocated")
+            raise _not_available("spec.clusterIP", text, "provided IP is already allocated")
 
     def _free_ip(self, taken: _Taken, version: int) -> str:
         for network in (candidate for candidate in (self.network, *self.more) if candidate.version == version):
@@ -170,15 +170,17 @@ class Allocator:
     def _check_node_port(self, path: str, claim: tuple[str, int], taken: _Taken) -> None:
         if claim[1] not in NODE_PORT_RANGE:
             first, last = NODE_PORT_RANGE[0], NODE_PORT_RANGE[-1]
-            raise _refused(path, claim[1], f"provided port is not in the valid range. The range is {first}-{last}")
+            raise _not_available(
+                path, claim[1], f"provided port is not in the valid range. The range is {first}-{last}"
+            )
         if claim in taken:
-            raise _refused(path, claim[1], "provided port is already allocated")
+            raise _not_available(path, claim[1], "provided port is already allocated")
 
     def _allocate_health_port(self, service: Service, taken: _Taken) -> None:
         """Allocate the port at which load balancers check whether a node has a pod of the service."""
         spec = service.spec
         claim = ("TCP", spec.healthCheckNodePort)
-        if not wants_health_port(service):
+        if not needs_health_port(service):
             return  # validation rejects a requested port
         if not spec.healthCheckNodePort:
             spec.healthCheckNodePort = self._free_node_port("TCP", taken)
@@ -226,7 +228,7 @@ def _inherit(new: Service, old: Service) -> None:
         elif not port.nodePort and inherited:
             port.nodePort = inherited
     health_port = old.spec.healthCheckNodePort
-    if wants_health_port(new):
+    if needs_health_port(new):
         new.spec.healthCheckNodePort = new.spec.healthCheckNodePort or health_port
     elif new.spec.healthCheckNodePort == health_port:
         new.spec.ClearField("healthCheckNodePort")
@@ -238,6 +240,6 @@ def _wrap_around(start: int, count: int) -> Iterator[int]:
     yield from range(start)
 
 
-def _refused(path: str, value: str | int, text: str) -> NotAvailable:
+def _not_available(path: str, value: str | int, text: str) -> NotAvailable:
     formatted = f'"{value}"' if isinstance(value, str) else str(value)
     return NotAvailable(Cause("FieldValueInvalid", f"Invalid value: {formatted}: {text}", path))

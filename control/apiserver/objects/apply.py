@@ -17,11 +17,11 @@ from control.api.scalars import JSON, canonical
 from control.api.structure import Type
 from control.api.validation.objectmeta import ANNOTATIONS_BYTES_MAX
 from control.apiserver.objects.ownership import Write, writable
-from control.apiserver.objects.patching import undeclared, undecodable
+from control.apiserver.objects.patching import decode_error, undeclared_fields_error
 
 BEFORE_FIRST_APPLY = "before-first-apply"
 """The manager of the existing fields when an object without entries is applied."""
-COMMANDS = ("kubectl", "ctl")
+CLI_MANAGERS = ("kubectl", "ctl")
 """The managers of kubectl and of earlier releases of ctl. They count as one, and may have applied client-side."""
 LAST_APPLIED = "kubectl.kubernetes.io/last-applied-configuration"
 
@@ -75,17 +75,17 @@ def apply(kind: Kind, live: Any, config: JSON, name: str, force: bool, subresour
         if not force:
             _refuse_conflicts(others, write, client_side)
         others = [write.take_from(entry) for entry in others]
-    except structure.BadItem as err:
+    except structure.ItemKeyError as err:
         raise errors.BadRequest(f"cannot apply {kind.resource}: {err}") from err
     time_s = now_s if _plain(new) != before else max((entry.time_s for entry in own), default=0)
     managedfields.write(new, [*others, Entry(manager, time_s, managedfields.serialize(fields))])
-    if name in COMMANDS and not subresource:
+    if name in CLI_MANAGERS and not subresource:
         _update_last_applied(new, config)
     return new
 
 
 def _is_same_applier(one: Manager, other: Manager) -> bool:
-    if one.name in COMMANDS and other.name in COMMANDS:
+    if one.name in CLI_MANAGERS and other.name in CLI_MANAGERS:
         one = one._replace(name=other.name)
     return one.identity == other.identity
 
@@ -123,7 +123,7 @@ def _normalize(kind: Kind, config: JSON) -> JSON:
     if unknown:
         metadata = decoded["metadata"]
         name = "/".join(filter(None, (metadata.get("namespace"), metadata.get("name"))))
-        raise undeclared(kind, name, unknown)
+        raise undeclared_fields_error(kind, name, unknown)
     return _with_values_of(submitted, decoded)
 
 
@@ -139,7 +139,7 @@ def _decode(kind: Kind, data: JSON, unknown: list[tuple[str, str]] | None = None
     try:
         return from_json(data, kind.message, kind=kind, unknown=unknown)
     except DecodeError as err:
-        raise undecodable(kind, err) from err
+        raise decode_error(kind, err) from err
 
 
 def _first_entries(kind: Kind, live: Any, manager: Manager, client_side: Tree, now_s: int) -> list[Entry]:
@@ -155,7 +155,7 @@ def _first_entries(kind: Kind, live: Any, manager: Manager, client_side: Tree, n
 def _applied_by_client(type_: Type, live: JSON, manager: Manager) -> Tree:
     """The fields that the manager has applied client-side, and that have not been changed since."""
     text = live.get("metadata", {}).get("annotations", {}).get(LAST_APPLIED)
-    if manager.name not in COMMANDS or manager.subresource or not text:
+    if manager.name not in CLI_MANAGERS or manager.subresource or not text:
         return {}
     try:
         applied = _without_nulls(json.loads(text))

@@ -13,7 +13,7 @@ from control.api.validation import names
 from control.api.validation.service import HEADLESS
 from control.apiserver.admission import strategy
 from control.apiserver.objects import ownership
-from control.apiserver.objects.addresses import MANAGER, OURS, Network
+from control.apiserver.objects.addresses import ALLOCATOR_NAME, MANAGER, Network
 from control.apiserver.store.basis import Companion
 from control.apiserver.store.cache import Cache
 from control.apiserver.store.feed import Feed
@@ -54,7 +54,7 @@ def _load_balancer_addresses(service: Service | None) -> Iterator[IPAddress]:
 
 def _address(service: Service, text: str) -> IPAddress:
     parent = {"resource": "services", "namespace": service.metadata.namespace, "name": service.metadata.name}
-    labels = {MANAGER: OURS, FAMILY: f"IPv{ip_address(text).version}"}
+    labels = {MANAGER: ALLOCATOR_NAME, FAMILY: f"IPv{ip_address(text).version}"}
     return IPAddress(metadata={"name": text, "labels": labels}, spec={"parentRef": parent})
 
 
@@ -98,7 +98,7 @@ def in_use(range_: ServiceCIDR, feed: Feed) -> list[str]:
     return used
 
 
-def doubles(services: Iterable[Service]) -> Iterator[tuple[Service, str, str]]:
+def find_duplicates(services: Iterable[Service]) -> Iterator[tuple[Service, str, str]]:
     """Services that share a cluster IP or node port with an older one: the service, a reason, and a message."""
     holders: dict[Any, str] = {}
     for service in sorted(services, key=lambda obj: (obj.metadata.creationTimestamp.seconds, meta.key(obj))):

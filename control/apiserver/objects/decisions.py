@@ -14,15 +14,15 @@ from control.api.kind import Kind, load
 from control.api.quotas import MEASURED
 from control.apiserver.admission import admission, policies
 from control.apiserver.admission.webhooks import MUTATING, VALIDATING
-from control.apiserver.auth.authorization import authorize_again
+from control.apiserver.auth.authorization import reauthorize
 from control.apiserver.objects.reading import FRESH_S
 from control.apiserver.store.basis import NOTHING, Basis, Outdated
 from control.apiserver.store.feed import Feed
 from control.apiserver.store.storage import Storage, Stored
 
-JUDGES = (MUTATING, VALIDATING, *policies.MUTATING, *policies.VALIDATING)
+DYNAMIC_ADMISSION_KINDS = (MUTATING, VALIDATING, *policies.MUTATING, *policies.VALIDATING)
 """Kinds that configure admission webhooks and policies."""
-RULES = frozenset({*JUDGES, *admission.DECIDING} - {admission.NAMESPACES})
+RULES = frozenset({*DYNAMIC_ADMISSION_KINDS, *admission.ADMISSION_INPUTS} - {admission.NAMESPACES})
 """Kinds whose objects govern other writes. A write is retried if one of them has changed at another server."""
 RULES_TABLE = "rules"
 
@@ -35,7 +35,7 @@ class Decisions:
         self._allocation_locks = defaultdict[Kind, asyncio.Lock](asyncio.Lock)
         self._quotas = asyncio.Lock()
 
-    def admitted(self, kind: Kind, subresource: str = "") -> Basis:
+    def admission_basis(self, kind: Kind, subresource: str = "") -> Basis:
         """The basis of authorization and admission: the rules, which a write of ``kind`` may change."""
         if kind not in RULES or subresource == "status":
             return Basis({RULES_TABLE: self._feed.revision})
@@ -47,10 +47,10 @@ class Decisions:
         cached = self._feed.cache(admission.NAMESPACES).get(key) if kind.namespaced else None
         return NOTHING if cached is None else Basis(unchanged={key: int(cached.metadata.resourceVersion)})
 
-    async def again(self, err: Outdated) -> None:
+    async def prepare_retry(self, err: Outdated) -> None:
         """Prepare to retry a write. Raises Forbidden if its user has lost the permission in the meantime."""
         await self._feed.reach(err.revision, FRESH_S)
-        authorize_again(self._feed)
+        reauthorize(self._feed)
 
     @asynccontextmanager
     async def allocate_shared(self, kind: Kind, new: Any, old: Any | None) -> AsyncIterator[Basis]:
@@ -77,7 +77,7 @@ class Decisions:
             table = f"{admission.QUOTAS.plural}/{namespace}"
             yield Basis({table: seen}, (table,))
 
-    async def leaving(self, kind: Kind, old: Stored) -> Basis:
+    async def deletion_basis(self, kind: Kind, old: Stored) -> Basis:
         """The operations that accompany the deletion of an object."""
         if kind is admission.NAMESPACES:
             return Basis(ended=(f"{admission.QUOTAS.plural}/{old.obj.metadata.name}",))
@@ -92,9 +92,9 @@ class Decisions:
         return self._feed.revision
 
 
-def is_judged(kind: Kind, namespace: str, feed: Feed) -> bool:
+def has_dynamic_admission(kind: Kind, namespace: str, feed: Feed) -> bool:
     """Whether a webhook, a policy or a quota may apply to new objects of a kind."""
-    return any(len(feed.cache(configuration)) for configuration in JUDGES) or bool(
+    return any(len(feed.cache(configuration)) for configuration in DYNAMIC_ADMISSION_KINDS) or bool(
         admission.quotas_for(kind, namespace, feed)
     )
 

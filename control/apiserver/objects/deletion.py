@@ -15,7 +15,7 @@ from control.api.meta import copy_of, pod_is_finished, set_condition
 FOREGROUND, ORPHAN = "foregroundDeletion", "orphan"
 CLEANUP = "customresourcecleanup.apiextensions.k8s.io"
 """Finalizer that keeps a definition until the objects of its kind are gone."""
-LEFT_BY_DEFAULT = ("Job", "ReplicationController")
+ORPHANING_KINDS = ("Job", "ReplicationController")
 """Kinds whose pods are orphaned when an HTTP request has no propagation policy, for compatibility with old clients."""
 ORPHAN_BY_DEFAULT = "OrphanByDefault"
 """The policy of such a request. It is Orphan, unless a deletion has begun or a finalizer asks for another."""

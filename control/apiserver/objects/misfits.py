@@ -31,7 +31,7 @@ UNFINISHED = "unexpected end of JSON input"
 QUANTITY = "quantities must match the regular expression '^([+-]?[0-9.]+)([eEinumkKMGTP]*[-+]?[0-9]*)$'"
 
 
-class Place(NamedTuple):
+class Location(NamedTuple):
     """The target of a path: the struct with the member, the path without items, the Go type, the field's encoding."""
 
     struct: str
@@ -40,7 +40,7 @@ class Place(NamedTuple):
     special: str = ""
 
 
-def syntax(data: bytes) -> str:
+def syntax_error_message(data: bytes) -> str:
     """``invalid character 'x' looking for beginning of value``, for text that is not JSON."""
     text = data.decode("utf-8", "replace")
     try:
@@ -80,11 +80,11 @@ def check_written(obj: Any, subresource: str) -> None:
     check_message(rest)
 
 
-def misfit(data: JSON, message: type[Any], path: str) -> str:
+def type_error_message(data: JSON, message: type[Any], path: str) -> str:
     """``json: cannot unmarshal string into Go struct field DeploymentSpec.spec.replicas of type int32``."""
     inner: Any = message.DESCRIPTOR
     field: Field | None = None
-    location, value = Place(inner.name, (), _go_type(inner)), data
+    location, value = Location(inner.name, (), _go_type(inner)), data
     for item, member in STEP.findall(path):
         if member:
             message_fields = fields_of(inner)
@@ -96,7 +96,7 @@ def misfit(data: JSON, message: type[Any], path: str) -> str:
                 inner = inner.fields_by_name[name].message_type
                 embedded.append(inner.name)
             value = value.get(member) if isinstance(value, dict) else None
-            location = Place(struct, (*location.members, *embedded, member), _type_of(inner, field, whole=True))
+            location = Location(struct, (*location.members, *embedded, member), _type_of(inner, field, whole=True))
         else:
             assert field is not None
             value = _item(value, item)
@@ -132,7 +132,7 @@ def _go_type(descriptor: Descriptor) -> str:
     return f"{descriptor.full_name.split('.')[-2]}.{descriptor.name}"
 
 
-def _value_message(location: Place, value: JSON) -> str:
+def _value_message(location: Location, value: JSON) -> str:
     if location.special == "quantity" and isinstance(value, str | int | float) and not isinstance(value, bool):
         return QUANTITY
     if location.special in ("time", "microtime") and isinstance(value, str):

@@ -22,13 +22,13 @@ from typing import Any
 from control.api import errors, fieldsets, managedfields, meta, structure
 from control.api.codec import DecodeError
 from control.api.comparison import Changes, compare
-from control.api.custom.settling import settle
+from control.api.custom.settling import normalize
 from control.api.defaults import set_defaults
 from control.api.fieldsets import SELF, Tree
 from control.api.kind import Kind, load
 from control.api.kinds import UnknownKind, by_kind, stored_kind
 from control.api.managedfields import UPDATE, Entry, Manager
-from control.api.validation.faults import Faults
+from control.api.validation.faults import FieldErrors
 from control.api.validation.objectmeta import validate_managed_fields
 from control.apiserver.objects.misfits import check_message
 
@@ -170,7 +170,7 @@ def _update_entries(entries: list[Entry], write: Write, manager: Manager, now_s:
 def _with_defaults(kind: Kind, obj: Any) -> Any:
     result = meta.copy_of(obj)
     set_defaults(result, kind)
-    settle(kind, result)
+    normalize(kind, result)
     return result
 
 
@@ -183,7 +183,7 @@ def _requested_entries(kind: Kind, obj: Any) -> list[Entry] | None:
     check_message(obj.metadata)
     if managedfields.find_error(obj):
         return None
-    field_errors = Faults()
+    field_errors = FieldErrors()
     validate_managed_fields(obj.metadata, field_errors)
     if field_errors.causes:
         raise errors.invalid(kind, obj.metadata.name, field_errors.causes)

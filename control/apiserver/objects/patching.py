@@ -8,8 +8,8 @@ from control.api.codec import DecodeError, from_json, to_json
 from control.api.errors import BadRequest, Cause, Details, Invalid, TooLarge, about, invalid, unknown_format
 from control.api.kind import Kind
 from control.api.scalars import JSON
-from control.api.validation.faults import IMMUTABLE, quoted
-from control.apiserver.objects.misfits import kind_of, misfit
+from control.api.validation.faults import IMMUTABLE, go_quote
+from control.apiserver.objects.misfits import kind_of, type_error_message
 from protos.k8s.meta_v1_pb2 import ObjectMeta
 
 Unknown = list[tuple[str, str]]
@@ -42,7 +42,7 @@ def apply_patch(kind: Kind, obj: Any, type_: str, body: JSON, unknown: Unknown |
         raise invalid(kind, name, [Cause("FieldValueInvalid", err.text, err.path or "patch")]) from err
     except DecodeError as err:
         path, text = err.errors[0]
-        message = misfit(content, type(obj), path) if path else text
+        message = type_error_message(content, type(obj), path) if path else text
         raise _invalid_result(kind, name, message, err.errors) from err
     if unknown is not None:
         unknown[:] = unknown_fields
@@ -53,7 +53,7 @@ def apply_patch(kind: Kind, obj: Any, type_: str, body: JSON, unknown: Unknown |
     if content["metadata"].get("managedFields") == []:  # protobuf cannot distinguish this from an omitted list
         new.metadata.managedFields.add()
     if new.metadata.uid not in ("", obj.metadata.uid):
-        message = f"Invalid value: {quoted(new.metadata.uid)}: {IMMUTABLE}"
+        message = f"Invalid value: {go_quote(new.metadata.uid)}: {IMMUTABLE}"
         raise invalid(kind, name, [Cause("FieldValueInvalid", message, "metadata.uid")])
     return new
 
@@ -98,7 +98,7 @@ def strict_message(unknown: Unknown, duplicates: Sequence[str] = ()) -> str:
     return f"strict decoding error: {', '.join([*messages, *duplicates])}"
 
 
-def undeclared(kind: Kind, name: str, unknown: Unknown) -> BadRequest:
+def undeclared_fields_error(kind: Kind, name: str, unknown: Unknown) -> BadRequest:
     """The error for a configuration with unknown fields, which cannot have an owner. Clients match on its text."""
     messages = [f".{path}: field not declared in schema{text.removeprefix(UNKNOWN)}" for path, text in unknown]
     message = messages[0] if len(messages) == 1 else "errors:" + "".join(f"\n  {line}" for line in messages)
@@ -109,7 +109,7 @@ def undeclared(kind: Kind, name: str, unknown: Unknown) -> BadRequest:
     )
 
 
-def undecodable(kind: Kind, err: DecodeError) -> BadRequest:
+def decode_error(kind: Kind, err: DecodeError) -> BadRequest:
     """The error for JSON that is not an object of ``kind``. It lists every error with its path."""
     causes = tuple(Cause("FieldValueInvalid", text, path) for path, text in err.errors)
     return BadRequest(f"this is not a {kind.kind} of {kind.api_version}: {err}", about(kind, causes=causes))

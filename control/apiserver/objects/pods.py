@@ -11,7 +11,7 @@ from control.apiserver.admission import strategy
 from control.apiserver.admission.admission import copy_topology_labels
 from control.apiserver.admission.noderestriction import restrict_node
 from control.apiserver.objects import ownership
-from control.apiserver.objects.decisions import is_judged
+from control.apiserver.objects.decisions import has_dynamic_admission
 from control.apiserver.objects.reading import select
 from control.apiserver.objects.registry import NOW, DeleteOptions, Registry
 from control.apiserver.objects.writing import WriteOptions
@@ -24,7 +24,7 @@ from protos.k8s import policy_v1_pb2 as policy
 
 PODS, BUDGETS, EVENTS = by_name("pods"), by_name("poddisruptionbudgets"), by_name("events")
 
-SERVES_NOBODY = ("Pending", "Succeeded", "Failed")
+NOT_RUNNING_PHASES = ("Pending", "Succeeded", "Failed")
 
 
 async def bind(
@@ -42,7 +42,7 @@ async def bind(
     With ``with_event``, the event Scheduled is stored in the same transaction. Returns whether it was stored, which
     is not the case if a webhook, a policy or a quota may reject events.
     """
-    with_event = with_event and not is_judged(EVENTS, namespace, registry.feed)
+    with_event = with_event and not has_dynamic_admission(EVENTS, namespace, registry.feed)
     lease = await registry.events.lease() if with_event else 0
 
     def assign_node(old: core.Pod) -> core.Pod:
@@ -91,7 +91,7 @@ async def evict(registry: Registry, namespace: str, pod: str, options: DeleteOpt
     """Delete a pod if its disruption budget allows that now. Raises TooManyRequests if not."""
     obj = await registry.get(PODS, namespace, pod)
     restrict_node(Request("delete", PODS, namespace, pod, user, old=obj), registry.feed)  # before it costs the budget
-    if obj.status.phase not in SERVES_NOBODY and not meta.is_deleting(obj):
+    if obj.status.phase not in NOT_RUNNING_PHASES and not meta.is_deleting(obj):
         await _spend_budget(registry, obj, options.dry_run)
     if not options.dry_run:
         await registry.change(PODS, namespace, pod, _with_disruption_target, WriteOptions("status", user, owned=True))

@@ -15,11 +15,11 @@ from control.api import errors, selectable, selectors
 from control.api.kind import STORED
 from control.api.kinds import MEASURED, REVIEWS, Kind
 from control.api.validation import names
-from control.api.validation.faults import quoted
+from control.api.validation.faults import go_quote
 from control.apiserver.auth.revoked import check_caller
 from control.apiserver.objects import scale
 from control.apiserver.objects.components import component_statuses
-from control.apiserver.store.backends import Elsewhere
+from control.apiserver.store.backends import ExtensionServers
 from control.apiserver.store.cache import Change, Cursor
 from control.apiserver.store.feed import Feed
 from control.apiserver.store.journal import Journal
@@ -41,7 +41,7 @@ TOO_OLD = (
 
 FRESH_S = 0.25
 """How long a list waits for the watch cache to catch up with the store before it reads the store itself, seconds."""
-CERTAIN_S = 3.0
+CONFIRM_S = 3.0
 """How long a rejected request waits for the watch cache, which alone can confirm the rejection, in seconds."""
 
 BOOKMARK_S = 30.0
@@ -110,14 +110,14 @@ def _check_labels(selector: selectors.Selector) -> None:
     template = "unable to parse requirement: {}: Invalid value: {}: {}"
     for term in selector.requirements:
         if problems := names.qualified(term.key):
-            raise selectors.SelectorError(template.format("<nil>", quoted(term.key), "; ".join(problems)))
+            raise selectors.SelectorError(template.format("<nil>", go_quote(term.key), "; ".join(problems)))
         for index, value in enumerate(sorted(term.values)):
             if term.op in ("Gt", "Lt") and selectors.number(value) is None:
                 rule = "for 'Gt', 'Lt' operators, the value must be an integer"
-                raise selectors.SelectorError(template.format(f"values[{index}]", quoted(value), rule))
+                raise selectors.SelectorError(template.format(f"values[{index}]", go_quote(value), rule))
             if problems := names.label_value(value):
                 raise selectors.SelectorError(
-                    template.format(f"values[{index}][{term.key}]", quoted(value), "; ".join(problems))
+                    template.format(f"values[{index}][{term.key}]", go_quote(value), "; ".join(problems))
                 )
 
 
@@ -168,7 +168,7 @@ class Reader:
         self._storage, self.feed = storage, feed
         self.measure: Measure = _nothing
         self.spans: Spans = _no_spans
-        self.elsewhere: Elsewhere | None = None
+        self.elsewhere: ExtensionServers | None = None
         self.kept_s = 300.0
         """How much history compaction retains, in seconds."""
 
@@ -216,7 +216,7 @@ class Reader:
     async def has_caught_up(self, seen: int) -> bool:
         """Whether the caches were behind the store at their revision ``seen``, and have now caught up."""
         try:
-            return seen < (now := await self._storage.revision()) and await self.feed.reach(now, CERTAIN_S)
+            return seen < (now := await self._storage.revision()) and await self.feed.reach(now, CONFIRM_S)
         except errors.ApiError:
             return False
 

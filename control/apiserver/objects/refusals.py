@@ -15,7 +15,7 @@ from control.api import errors
 from control.api.decode import DecodeError
 from control.api.scalars import TOO_DEEP
 from control.apiserver.objects.registry import Registry
-from control.apiserver.requests.audit import patient, take_turn
+from control.apiserver.requests.audit import run_with_seat, wait_for_seat
 from control.apiserver.requests.fairness import Busy
 from control.client.turns import HeldLoop, Steps
 from knarr.offload import TooLong, limit
@@ -26,7 +26,7 @@ FROM_CACHES = (errors.Unauthorized, errors.Forbidden, errors.NotFound, errors.Ba
 """Errors that stale caches can cause."""
 
 
-async def considered(
+async def run_handler(
     registry: Registry, handle: Callable[[], Awaitable[T]], has_begun: Callable[[], bool] = lambda: False
 ) -> T:
     """Return the result of ``handle``, retrying once if stale caches may have caused its error.
@@ -36,11 +36,11 @@ async def considered(
     seen = registry.feed.revision
     with _limits():
         try:
-            return await Steps(patient(handle))
+            return await Steps(run_with_seat(handle))
         except FROM_CACHES:
             if has_begun() or not await registry.has_caught_up(seen):
                 raise
-        return await Steps(patient(handle))
+        return await Steps(run_with_seat(handle))
 
 
 @contextmanager
@@ -57,7 +57,7 @@ def _limits() -> Iterator[None]:
         raise errors.Timeout(f"the request is too costly: {err}; send or request less data at once") from err
 
 
-async def considered_stream(
+async def run_stream_handler(
     registry: Registry, handle: Callable[[], AsyncGenerator[Any, None]]
 ) -> AsyncGenerator[Any, None]:
     """Like ``run_handler``, for a stream. It is retried only before its first message."""
@@ -70,7 +70,7 @@ async def considered_stream(
                     yield message
                 return
         except Busy as busy:
-            await take_turn(busy)
+            await wait_for_seat(busy)
         except FROM_CACHES:
             if is_open or not await registry.has_caught_up(seen):
                 raise

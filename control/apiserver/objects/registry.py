@@ -11,11 +11,11 @@ from control.api.kind import Kind
 from control.api.kinds import by_kind
 from control.api.scalars import JSON
 from control.apiserver.admission import strategy
-from control.apiserver.admission.webhooks import connection
+from control.apiserver.admission.webhooks import connect_request
 from control.apiserver.auth.authorization import Attributes, authorize
 from control.apiserver.objects import apply, ownership, patching, scale
 from control.apiserver.objects.reading import Listing, Selection, require_scale
-from control.apiserver.objects.writing import NOW, WRITE_TRIES, DeleteOptions, WriteOptions, Writer, settle_namespace
+from control.apiserver.objects.writing import NOW, WRITE_TRIES, DeleteOptions, WriteOptions, Writer, resolve_namespace
 from control.apiserver.requests import audit
 from control.apiserver.store.identity import LOCAL, User
 from knarr.offload import compute
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from protos.k8s.core_v1_pb2 import Node
     from raftstore.client import Client
 
-DELETIONS_AT_ONCE = 16
+DELETE_CONCURRENCY = 16
 """How many objects of a collection are deleted concurrently, so that the store can batch the disk writes."""
 _SCALE = replace(by_kind("apps/v1", "Deployment"), group="autoscaling", version="v1", kind="Scale", plural="scales")
 
@@ -57,14 +57,14 @@ class Registry(Writer):
         """
         audit.carried(obj)
         kind, desired = self._kind_of(obj), meta.copy_of(obj)
-        settle_namespace(kind, desired, namespace)
+        resolve_namespace(kind, desired, namespace)
 
         def replace_object(old: Any) -> Any:
             new = meta.copy_of(desired)
             keeps_metadata = only_status or not desired.metadata.resourceVersion
             if subresource == "status" and not kind.custom and keeps_metadata:
                 # Without a resourceVersion, that metadata may be out of date: keep the stored values.
-                strategy.set_marks(new.metadata, old.metadata)
+                strategy.copy_metadata(new.metadata, old.metadata)
             return new
 
         name, namespace = desired.metadata.name, desired.metadata.namespace
@@ -179,7 +179,7 @@ class Registry(Writer):
         self, kind: Kind, namespace: str, name: str, subresource: str, user: User, options: dict[str, JSON]
     ) -> None:
         """Run the webhooks for opening a stream, such as an exec. Raises the ApiError of one that denies it."""
-        request = connection(kind, namespace, name, subresource, user, options)
+        request = connect_request(kind, namespace, name, subresource, user, options)
         await self.webhooks.mutate(request)
         await self.webhooks.validate(request)
 
@@ -203,7 +203,7 @@ class Registry(Writer):
 
         try:
             async with asyncio.TaskGroup() as tasks:
-                for _ in range(min(DELETIONS_AT_ONCE, len(listing.items))):
+                for _ in range(min(DELETE_CONCURRENCY, len(listing.items))):
                     tasks.create_task(work())
         except* errors.ApiError as group:
             raise group.exceptions[0] from None

@@ -8,14 +8,14 @@ from collections.abc import Iterator
 from typing import Any, Protocol
 
 from control.api import errors, meta
-from control.api.custom.status import accept_names, tell_unread_rules
+from control.api.custom.status import accept_names, report_unevaluated_rules
 from control.api.kind import Kind
 from control.api.kinds import by_name
 from control.api.staticpods import is_mirror
 from control.apiserver.admission import automount, strategy
 from control.apiserver.auth.issuer import Issuer
 from control.apiserver.objects import clusterips
-from control.apiserver.objects.addresses import MANAGER, OURS, Allocator, Claim, NotAvailable, claims_of
+from control.apiserver.objects.addresses import ALLOCATOR_NAME, MANAGER, Allocator, Claim, NotAvailable, claims_of
 from control.apiserver.objects.podranges import NODES, PodRanges
 from control.apiserver.store.basis import NOTHING, Basis, Companion
 from control.apiserver.store.feed import DEFINITIONS, Feed
@@ -54,7 +54,7 @@ async def complete_pod(server: Server, pod: core.Pod) -> Basis:
     else:
         account = await _account(server, pod, namespace, name)
     volume = strategy.generated_name(automount.VOLUME_PREFIX, random.choice)
-    await edit(pod, lambda new: automount.give_account(new, account, volume))
+    await edit(pod, lambda new: automount.assign_service_account(new, account, volume))
     return basis
 
 
@@ -98,7 +98,7 @@ class _InUse:
 
     def __contains__(self, claim: object) -> bool:
         address = self._addresses.get(key_of(IP_ADDRESSES, "", claim)) if isinstance(claim, str) else None
-        is_reserved = address is not None and address.metadata.labels.get(MANAGER) != OURS
+        is_reserved = address is not None and address.metadata.labels.get(MANAGER) != ALLOCATOR_NAME
         return is_reserved or self._holders[claim] > (claim in self._own)
 
 
@@ -130,7 +130,7 @@ async def settle_definition(
 ) -> tuple[Companion, ...]:
     """Write to a definition's status whether its names are accepted, and which rules are not evaluated."""
     if new is not None:
-        tell_unread_rules(new)
+        report_unevaluated_rules(new)
         accept_names(new, _others(server, DEFINITIONS, new))
     return ()
 

@@ -14,7 +14,7 @@ from control.api import errors
 from control.api.decode import DecodeError
 from control.api.kind import Kind, load
 from control.api.kinds import stored_kind
-from control.api.validation.faults import Faults
+from control.api.validation.faults import FieldErrors
 from control.apiserver.objects.reading import Event, Listing, Selection, event_type, select
 from control.apiserver.objects.registry import Registry
 from control.apiserver.objects.writing import NOW, DeleteOptions, WriteOptions
@@ -31,7 +31,7 @@ class VersionedRegistry(Registry):
 
     async def get(self, kind: Kind, namespace: str, name: str) -> Any:
         """The current state of one object. Raises NotFound."""
-        return shown(kind, await super().get(stored_kind(kind), namespace, name))
+        return to_served_version(kind, await super().get(stored_kind(kind), namespace, name))
 
     async def list(
         self, selection: Selection, limit: int = 0, token: str = "", resource_version: str = "", match: str = ""
@@ -40,12 +40,12 @@ class VersionedRegistry(Registry):
         if has_webhook(selection.kind) and not selection.everything:  # the selectors apply to the requested version
             await self._fresh(resource_version)
             await self._convert_cached(selection)
-        page = await super().list(_stored(selection), limit, token, resource_version, match)
+        page = await super().list(_stored_selection(selection), limit, token, resource_version, match)
         if has_webhook(selection.kind):
             return replace(page, items=await self._from_cache(selection.kind, page.items))
         if not selection.kind.stored_as:
             return page
-        return replace(page, items=[shown(selection.kind, obj) for obj in page.items])
+        return replace(page, items=[to_served_version(selection.kind, obj) for obj in page.items])
 
     def watch(
         self, selection: Selection, resource_version: str, bookmarks: bool, send_initial: bool
@@ -55,7 +55,7 @@ class VersionedRegistry(Registry):
             unfiltered = select(selection.kind, selection.namespace, "", "")
             events = super().watch(unfiltered, resource_version, bookmarks, send_initial)
             return self._by_webhook(selection, events, send_initial or resource_version in ("", "0"))
-        events = super().watch(_stored(selection), resource_version, bookmarks, send_initial)
+        events = super().watch(_stored_selection(selection), resource_version, bookmarks, send_initial)
         return _convert_events(selection.kind, events) if selection.kind.stored_as else events
 
     async def _from_cache(self, kind: Kind, objs: Sequence[Any]) -> builtins.list[Any]:
@@ -98,7 +98,7 @@ class VersionedRegistry(Registry):
         if kind.stored_as:
             _check(kind, obj, None)
             obj, options = _to_stored(kind, obj), replace(options, version=kind.api_version)
-        return shown(kind, await super()._create_with(obj, namespace, options))
+        return to_served_version(kind, await super()._create_with(obj, namespace, options))
 
     async def change(
         self, kind: Kind, namespace: str, name: str, change: Callable[[Any], Any], options: WriteOptions
@@ -106,7 +106,7 @@ class VersionedRegistry(Registry):
         """Replace the object by ``change(old)``, in the version of ``kind``."""
 
         def change_stored(stored: Any) -> Any:
-            old = shown(kind, stored)
+            old = to_served_version(kind, stored)
             new = change(old)
             _check(kind, new, old)
             return _to_stored(kind, new)
@@ -114,21 +114,21 @@ class VersionedRegistry(Registry):
         if not kind.stored_as:
             return await super().change(kind, namespace, name, change, options)
         options = replace(options, version=kind.api_version)
-        return shown(kind, await super().change(stored_kind(kind), namespace, name, change_stored, options))
+        return to_served_version(kind, await super().change(stored_kind(kind), namespace, name, change_stored, options))
 
     async def delete(
         self, kind: Kind, namespace: str, name: str, options: DeleteOptions = NOW, user: User = LOCAL
     ) -> tuple[Any, bool]:
         """Delete an object: (last or marked state, whether it is gone). Raises NotFound, Conflict, Forbidden."""
         obj, gone = await super().delete(stored_kind(kind), namespace, name, options, user)
-        return shown(kind, obj), gone
+        return to_served_version(kind, obj), gone
 
 
-def _stored(selection: Selection) -> Selection:
+def _stored_selection(selection: Selection) -> Selection:
     return replace(selection, kind=stored_kind(selection.kind)) if selection.kind.stored_as else selection
 
 
-def shown(kind: Kind, obj: Any) -> Any:
+def to_served_version(kind: Kind, obj: Any) -> Any:
     """A stored object in the version of ``kind``."""
     return load(kind.from_stored)(obj) if kind.stored_as else obj
 
@@ -142,7 +142,7 @@ def _to_stored(kind: Kind, obj: Any) -> Any:
 
 def _check(kind: Kind, new: Any, old: Any | None) -> None:
     """Check what only this version requires. Raises Invalid."""
-    field_errors = Faults()
+    field_errors = FieldErrors()
     if old is None:
         load(kind.validation)(new, field_errors)
     else:
@@ -155,9 +155,9 @@ async def _convert_events(kind: Kind, events: AsyncGenerator[Event, None]) -> As
     async with aclosing(events) as stream:
         async for event in stream:
             if event.initial is not None:
-                event = replace(event, initial=shown(kind, event.initial))
+                event = replace(event, initial=to_served_version(kind, event.initial))
             elif event.change is not None:
                 both = (event.change.now, event.change.before)
-                now, before = (None if obj is None else shown(kind, obj) for obj in both)
+                now, before = (None if obj is None else to_served_version(kind, obj) for obj in both)
                 event = replace(event, change=Change(event.change.key, event.change.revision, now, before))
             yield event

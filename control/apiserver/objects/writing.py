@@ -20,7 +20,7 @@ from control.api.support.check import Finding
 from control.api.validation import validate_new, validate_part
 from control.apiserver.admission import admission, remarks, reviews, strategy
 from control.apiserver.admission.podsecurity import check_security
-from control.apiserver.admission.remarks import remark
+from control.apiserver.admission.remarks import check_and_warn
 from control.apiserver.admission.webhooks import Webhooks
 from control.apiserver.auth.issuer import Issuer
 from control.apiserver.objects import deletion, ownership
@@ -31,11 +31,11 @@ from control.apiserver.objects.misfits import check_written
 from control.apiserver.objects.podranges import NODES, PodRanges
 from control.apiserver.objects.reading import FRESH_S, Reader, check_stored, check_subresource
 from control.apiserver.requests import audit
-from control.apiserver.requests.turns import Turns
+from control.apiserver.requests.turns import WritePacer
 from control.apiserver.store.basis import NOTHING, Basis, Outdated
 from control.apiserver.store.feed import Feed
 from control.apiserver.store.identity import LOCAL, User
-from control.apiserver.store.journal import signed
+from control.apiserver.store.journal import set_author
 from control.apiserver.store.storage import Changed, KeyExists, ObjectTooLarge, Storage, Stored, key_of
 from knarr.offload import compute, edit
 
@@ -90,7 +90,7 @@ class Writer(Reader):
         self.pod_ranges = PodRanges(feed.cache(NODES))
         self.signer = signer
         self.webhooks = Webhooks(feed)
-        self.auditor, self.turns = audit.Auditor(), Turns()
+        self.auditor, self.turns = audit.Auditor(), WritePacer()
         self.leave: Callable[[], Awaitable[None]] = _no_endpoints
         """Removes this server from the endpoints of the service ``kubernetes``."""
         self.metrics: Callable[[], Awaitable[str]] = _no_metrics
@@ -114,27 +114,27 @@ class Writer(Reader):
     async def _create_with(self, obj: Any, namespace: str, options: WriteOptions) -> Any:
         kind, user = self._kind_of(obj), options.user
         audit.carried(obj)
-        signed(user)
+        set_author(user)
         if kind.source == ANSWERED:
             new = meta.copy_of(obj)
-            settle_namespace(kind, new, namespace)
-            remark(kind, new)
+            resolve_namespace(kind, new, namespace)
+            check_and_warn(kind, new)
             if kind.completion:
                 await load(kind.completion)(self, new)
                 return new
-            return reviews.answer(new, user, self.feed)
+            return reviews.evaluate_review(new, user, self.feed)
         check_stored(kind)
         generated = not obj.metadata.name and bool(obj.metadata.generateName)
         taken = 0
         for _ in range(WRITE_TRIES):
             new = await compute(meta.copy_of, obj)
-            settle_namespace(kind, new, namespace)
+            resolve_namespace(kind, new, namespace)
             if generated:
                 new.metadata.name = strategy.generated_name(new.metadata.generateName, random.choice)
             try:
                 return await self._create(kind, new, options)
             except Outdated as err:
-                await self._decisions.again(err)
+                await self._decisions.prepare_retry(err)
             except KeyExists as err:
                 taken += 1
                 if not generated or taken == NAME_TRIES:
@@ -145,7 +145,7 @@ class Writer(Reader):
     async def _create(self, kind: Kind, obj: Any, options: WriteOptions) -> Any:
         user, dry_run = options.user, options.dry_run
         namespace, name, now = obj.metadata.namespace, obj.metadata.name, times.now()
-        basis = self._decisions.admitted(kind) | self._decisions.namespace_basis(kind, namespace)
+        basis = self._decisions.admission_basis(kind) | self._decisions.namespace_basis(kind, namespace)
         request = admission.Request("create", kind, namespace, name, user, obj, dry_run=dry_run)
 
         def prepare(new: Any) -> None:
@@ -206,7 +206,7 @@ class Writer(Reader):
         if request.subresource != "binding":
             check_written(request.obj, request.subresource)
         can_add_settings = request.subresource in ("", "ephemeralcontainers")
-        findings = remark(request.kind, request.obj, request.old) if can_add_settings else []
+        findings = check_and_warn(request.kind, request.obj, request.old) if can_add_settings else []
         if request.verb == "create" or request.subresource == "resize":
             admission.check_limits(request.kind, request.obj, self.feed)
         check_security(request, self.feed)
@@ -236,7 +236,7 @@ class Writer(Reader):
 
         So a new namespace, role or quota is in force for the caller's next request.
         """
-        if kind in admission.DECIDING:
+        if kind in admission.ADMISSION_INPUTS:
             await self.feed.reach(revision, FRESH_S)
         return str(revision)
 
@@ -251,7 +251,7 @@ class Writer(Reader):
         if subresource not in PARTS:  # permission for a subresource does not cover the rest of the object
             text = f"{kind.resource}/{subresource} cannot be updated or patched"
             raise errors.MethodNotAllowed(text, errors.about(kind, name))
-        signed(options.user, subresource)
+        set_author(options.user, subresource)
 
         async def write_update(old: Stored) -> tuple[Any, bool]:
             new = await compute(change, old.obj)
@@ -284,7 +284,7 @@ class Writer(Reader):
                 if is_current or result[0].metadata.resourceVersion != old.obj.metadata.resourceVersion:
                     return result
             except Outdated as err:
-                await self._decisions.again(err)
+                await self._decisions.prepare_retry(err)
                 continue
             except Changed as err:
                 old, is_current = err.current, True
@@ -320,7 +320,7 @@ class Writer(Reader):
                 ownership.record_update(kind, old.obj, new, manager, now.seconds)
                 strategy.prepare(kind, new, old.obj, subresource, now)
 
-        admitted = self._decisions.admitted(kind, subresource) | more
+        admitted = self._decisions.admission_basis(kind, subresource) | more
         await self._admit(request, prepare, lambda new, _: strategy.prepare(kind, new, old.obj, subresource, now))
         async with self._decisions.allocate_shared(kind, new, old.obj) as allocation:
             _raise_if_invalid(
@@ -341,7 +341,7 @@ class Writer(Reader):
         if options.dry_run:
             return new
         if deletion.is_done(kind, new):
-            basis |= await self._decisions.leaving(kind, old)
+            basis |= await self._decisions.deletion_basis(kind, old)
             revision = await self._storage.delete(kind, old.key, old.revision, basis)
         else:
             lease = await self.events.lease(len(self.feed.cache(kind))) if kind.expires else 0
@@ -358,12 +358,12 @@ class Writer(Reader):
         self, kind: Kind, namespace: str, name: str, options: DeleteOptions = NOW, user: User = LOCAL
     ) -> tuple[Any, bool]:
         """Delete an object: (last or marked state, whether it is gone). Raises NotFound, Conflict, Forbidden."""
-        signed(user, "deletion")
+        set_author(user, "deletion")
 
         async def write_deletion(old: Stored) -> tuple[Any, bool]:
             _check_preconditions(kind, old.obj, options.uid, options.resource_version)
             request = admission.Request("delete", kind, namespace, name, user, None, old.obj, dry_run=options.dry_run)
-            admitted = self._decisions.admitted(kind)
+            admitted = self._decisions.admission_basis(kind)
             admission.admit(request, self.feed)
             await self.webhooks.mutate(request)
             await self.webhooks.validate(request)
@@ -377,7 +377,7 @@ class Writer(Reader):
         if options.dry_run:
             return result, plan.removed
         if plan.removed:
-            basis |= await self._decisions.leaving(kind, old)
+            basis |= await self._decisions.deletion_basis(kind, old)
             revision = await self._storage.delete(kind, old.key, old.revision, basis)
             result.metadata.resourceVersion = await self._wait_for_write(kind, revision)
         elif plan.marked is not None:
@@ -424,7 +424,7 @@ def _check_preconditions(kind: Kind, obj: Any, uid: str, version: str) -> None:
         raise errors.conflict(kind, name, errors.MODIFIED)
 
 
-def settle_namespace(kind: Kind, obj: Any, namespace: str) -> None:
+def resolve_namespace(kind: Kind, obj: Any, namespace: str) -> None:
     """Set the namespace of an object to that of the request. Raises BadRequest if it names another one.
 
     Like Kubernetes, an object of a cluster-scoped kind loses its namespace: many published manifests have one there.

@@ -23,10 +23,10 @@ from google.protobuf.message import Message
 
 from control.api import auditpolicy
 from control.api.codec import to_json
-from control.api.encode import neat
+from control.api.encode import without_managed_fields
 from control.api.errors import ApiError
 from control.apiserver.requests.fairness import Busy, Fairness, Seat
-from control.apiserver.requests.measures import Requests
+from control.apiserver.requests.measures import RequestMetrics
 
 if TYPE_CHECKING:
     from control.apiserver.requests.request import Attributes
@@ -106,7 +106,7 @@ class Auditor:
 
     def __init__(self, write: Callable[[str], None] | None = None, rules: Sequence[Rule] = (Rule(METADATA),)) -> None:
         self._write, self._rules = write, rules
-        self.requests = Requests()
+        self.requests = RequestMetrics()
         self.fairness: Fairness | None = None
         """Flow control for requests. None means no concurrency limit."""
 
@@ -137,7 +137,7 @@ class Auditor:
                     self._write(json.dumps(event, ensure_ascii=False))
 
 
-def asked(user: "User", attributes: "Attributes") -> None:
+def record_attributes(user: "User", attributes: "Attributes") -> None:
     """Record the user and the attributes of the current request.
 
     Only the first authorization check is recorded. Later ones concern part of the request, such as an apply that
@@ -150,23 +150,23 @@ def asked(user: "User", attributes: "Attributes") -> None:
             entry.seat = entry.fairness.enter(user, attributes)
 
 
-async def patient(handle: Callable[[], Awaitable[T]]) -> T:
+async def run_with_seat(handle: Callable[[], Awaitable[T]]) -> T:
     """Return the result of ``handle`` for the current request, after waiting for a seat if necessary."""
     try:
         return await handle()
     except Busy as busy:
-        await take_turn(busy)
+        await wait_for_seat(busy)
     return await handle()
 
 
-async def take_turn(busy: Busy) -> None:
+async def wait_for_seat(busy: Busy) -> None:
     """Wait for the seat of the current request. Raises TooManyRequests."""
     if (entry := _current.get()) is not None:
         entry.seat = busy.seat
     await busy.turn()
 
 
-def impersonates(caller: "User") -> None:
+def record_impersonator(caller: "User") -> None:
     """Record the user who impersonates another user in the current request."""
     if (entry := _current.get()) is not None:
         entry.caller = caller
@@ -209,8 +209,8 @@ def _event(entry: Entry, user: "User", attributes: "Attributes", rule: Rule, cod
         "userAgent": entry.agent,
         "objectRef": {key: value for key, value in {**reference, "subresource": part}.items() if value},
         "responseStatus": {"metadata": {}, "code": code},
-        "requestReceivedTimestamp": _text(entry.began),
-        "stageTimestamp": _text(datetime.now(UTC)),
+        "requestReceivedTimestamp": _format_time(entry.began),
+        "stageTimestamp": _format_time(datetime.now(UTC)),
         **({"annotations": entry.annotations} if entry.annotations else {}),
     }
     if level in (REQUEST, RESPONSE) and entry.sent is not None:
@@ -227,10 +227,10 @@ def _user_info(user: "User") -> dict[str, Any]:
 def _plain(content: Any, rule: Rule) -> Any:
     if not isinstance(content, Message):
         return content
-    return neat(content) if rule.omit_managed_fields else to_json(content)
+    return without_managed_fields(content) if rule.omit_managed_fields else to_json(content)
 
 
-def _text(at: datetime) -> str:
+def _format_time(at: datetime) -> str:
     return at.isoformat(timespec="microseconds").replace("+00:00", "Z")
 
 

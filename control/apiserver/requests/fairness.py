@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 from control.api.errors import Details, TooManyRequests
 from control.api.kinds import by_name
 from control.apiserver.requests.fairqueues import Full, Level
-from control.apiserver.requests.flowmatching import flow_of, matches, matches_path, ordered
+from control.apiserver.requests.flowmatching import flow_of, matches, matches_path, sort_by_precedence
 from control.apiserver.requests.measures import STREAMS
 from knarr.metrics import Text
 
@@ -28,7 +28,7 @@ SCHEMAS, LEVELS = by_name("flowschemas"), by_name("prioritylevelconfigurations")
 SEATS = 100
 """How many requests are handled concurrently. Kubernetes' apiserver allows 600, but uses all CPUs. This one uses a
 single CPU, so all requests in flight delay each other, and admitting more does not increase throughput."""
-KNOWN_MAX = 4096
+FLOW_CACHE_MAX = 4096
 
 
 @dataclass(eq=False, slots=True)
@@ -100,7 +100,7 @@ class Fairness:
             flow = self._flows[key]
         except KeyError:
             flow = self._find(user, attributes)
-            if len(self._flows) >= KNOWN_MAX:
+            if len(self._flows) >= FLOW_CACHE_MAX:
                 self._forget()
             self._flows[key] = flow
         if flow is None:
@@ -146,7 +146,7 @@ class Fairness:
         self._seen = schemas.changes + levels.changes
         self.changed.set()
         self._forget()
-        self._schemas = ordered(item.obj for item in schemas.items(SCHEMAS.registry_prefix))
+        self._schemas = sort_by_precedence(item.obj for item in schemas.items(SCHEMAS.registry_prefix))
         specs = {item.obj.metadata.name: item.obj for item in levels.items(LEVELS.registry_prefix)}
         shares = sum(_share(spec).nominalConcurrencyShares for spec in specs.values()) or 1
         self._levels = {name: _level(spec, shares, self._seats, self._levels.get(name)) for name, spec in specs.items()}
@@ -154,7 +154,7 @@ class Fairness:
         for level in limited:
             level.others = limited
         for level in self._levels.values():
-            level.call_next()
+            level.dispatch()
 
     def write(self, text: Text) -> None:
         """Write the metrics, under Kubernetes' names."""

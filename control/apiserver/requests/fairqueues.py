@@ -60,11 +60,11 @@ class Level:
     def leave(self) -> None:
         """Release a seat to the next request."""
         self.executing -= 1
-        self.call_next()
+        self.dispatch()
         if self.lendable:  # others may borrow it
             for other in self.others:
                 if other._queues:
-                    other.call_next()
+                    other.dispatch()
 
     @property
     def waiting(self) -> int:
@@ -85,7 +85,7 @@ class Level:
             borrowed += max(0, other.executing - other.seats)
         return free - borrowed
 
-    def call_next(self) -> None:
+    def dispatch(self) -> None:
         """Give free seats to waiting requests."""
         while self._queues and self._has_seat():
             number, queue = min(self._queues.items(), key=lambda item: item[1].served)
@@ -111,7 +111,7 @@ class Level:
             self._refuse("queue-full")
         waiter = asyncio.get_running_loop().create_future()
         queue.waiting.append(waiter)
-        self.call_next()  # a seat may have become free since the request asked for one
+        self.dispatch()  # a seat may have become free since the request asked for one
         try:
             async with asyncio.timeout(WAIT_S):
                 await waiter

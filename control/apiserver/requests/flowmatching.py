@@ -12,7 +12,7 @@ if TYPE_CHECKING:
 ACCOUNT = "system:serviceaccount:"
 
 
-def ordered(schemas: Iterable[flowcontrol.FlowSchema]) -> list[flowcontrol.FlowSchema]:
+def sort_by_precedence(schemas: Iterable[flowcontrol.FlowSchema]) -> list[flowcontrol.FlowSchema]:
     """The schemas in matching order."""
     return sorted(schemas, key=lambda schema: (schema.spec.matchingPrecedence, schema.metadata.name))
 

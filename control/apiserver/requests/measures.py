@@ -29,7 +29,7 @@ STREAMS = ("exec", "attach", "portforward", "proxy", "log")
 PODS, NODES = by_name("pods"), by_name("nodes")
 
 
-class Requests:
+class RequestMetrics:
     """Counts requests by verb, resource and code, and measures the duration of all but long-running ones."""
 
     def __init__(self) -> None:

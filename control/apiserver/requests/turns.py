@@ -8,7 +8,7 @@ import asyncio
 from collections import deque
 
 
-class Turns:
+class WritePacer:
     """The writes that have not started. Flows are served round-robin, so a flood in one flow delays no other."""
 
     def __init__(self) -> None:

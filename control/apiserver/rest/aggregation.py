@@ -26,7 +26,7 @@ from control.api.selectors import required_value
 from control.apiserver.auth.authorization import Attributes, authorize, authorize_path
 from control.apiserver.objects.registry import Registry
 from control.apiserver.rest import others
-from control.apiserver.rest.proxying import ADDED, CONNECT_S, OF_ONE_CONNECTION, passed_on
+from control.apiserver.rest.proxying import AUTO_HEADERS, CONNECT_S, HOP_BY_HOP, forwardable_headers
 from control.apiserver.store.backends import SERVICE_LABEL, SERVICES, SLICES, ready_endpoint
 from control.apiserver.store.identity import MASTERS, User
 from control.apiserver.store.storage import key_of, prefix_of
@@ -39,10 +39,10 @@ log = logging.getLogger(__name__)
 
 API_SERVICES = by_name("apiservices")
 CHECK_S = 10.0
-ANSWER_S = 5.0
+RESPONSE_TIMEOUT_S = 5.0
 VERBS = {"GET": "get", "HEAD": "get", "POST": "create", "PUT": "update", "PATCH": "patch", "DELETE": "delete"}
 REMOTE = "x-remote-"
-LEGAL = "!#$&'*+^`|"
+HEADER_NAME_CHARS = "!#$&'*+^`|"
 """Characters that are allowed in a header name, besides those that ``quote`` always keeps."""
 AGGREGATOR = User("system:kube-aggregator", (MASTERS,))
 DOCUMENTS = "/openapi/v3"
@@ -89,8 +89,8 @@ class Aggregator:
         name = service.metadata.name
         if not (name in self._resources and service.status.conditions) and (error := await self._check(service)):
             raise errors.Unavailable(f"the server for {name} is not responding: {error}")
-        headers = [(name, value) for name, value in passed_on(request) if not name.lower().startswith(REMOTE)]
-        headers += identity(user)
+        headers = [(name, value) for name, value in forwardable_headers(request) if not name.lower().startswith(REMOTE)]
+        headers += identity_headers(user)
         path = request.rel_url.raw_path_qs
         try:
             if wants_upgrade(request):
@@ -111,7 +111,7 @@ class Aggregator:
         async with self._call(service, request.method, path, headers, body) as upstream:
             response = web.StreamResponse(status=upstream.status, reason=upstream.reason)
             for name, value in upstream.headers.items():
-                if name.lower() not in OF_ONE_CONNECTION:
+                if name.lower() not in HOP_BY_HOP:
                     response.headers.add(name, value)
             await response.prepare(request)
             async for chunk in upstream.content.iter_any():
@@ -137,7 +137,7 @@ class Aggregator:
             timeout = aiohttp.ClientTimeout(total=None, sock_connect=CONNECT_S)
             connector = aiohttp.TCPConnector(limit=0)
             self._session = aiohttp.ClientSession(
-                connector=connector, timeout=timeout, auto_decompress=False, skip_auto_headers=ADDED
+                connector=connector, timeout=timeout, auto_decompress=False, skip_auto_headers=AUTO_HEADERS
             )
         options: Any = {"data": body, "allow_redirects": False, "ssl": context, "server_hostname": name}
         return self._session.request(method, url, headers=headers, **options)
@@ -152,9 +152,9 @@ class Aggregator:
         if service is None:
             raise errors.NotFound(f"no API service serves {url.path}")
         self._authorize(user, "GET", url)
-        headers = [("Accept", JSON), *identity(user)]
+        headers = [("Accept", JSON), *identity_headers(user)]
         try:
-            async with asyncio.timeout(ANSWER_S), self._call(service, "GET", str(url), headers) as response:
+            async with asyncio.timeout(RESPONSE_TIMEOUT_S), self._call(service, "GET", str(url), headers) as response:
                 reply = Reply(response.status, response.content_type, await response.read())
         except (aiohttp.ClientError, OSError, TimeoutError, ValueError) as err:
             raise errors.Unavailable(f"the server for {service.metadata.name} is not responding: {err}") from err
@@ -231,8 +231,8 @@ class Aggregator:
 
     async def _read(self, service: APIService, path: str, method: str = "GET") -> dict[str, Any]:
         """The response to the aggregator's own request. Raises as ``_call`` does, and ValueError unless it is 200."""
-        headers = [("Accept", "application/json"), *identity(AGGREGATOR)]
-        async with asyncio.timeout(ANSWER_S), self._call(service, method, path, headers) as response:
+        headers = [("Accept", "application/json"), *identity_headers(AGGREGATOR)]
+        async with asyncio.timeout(RESPONSE_TIMEOUT_S), self._call(service, method, path, headers) as response:
             if response.status != 200:
                 raise ValueError(f"the response to {path} is {response.status} {response.reason}")
             document: dict[str, Any] = await response.json(content_type=None)
@@ -248,7 +248,7 @@ class Aggregator:
 
     def extend(self, document: dict[str, Any]) -> dict[str, Any]:
         """Add what other servers serve to an APIGroupList or an APIGroupDiscoveryList."""
-        return others.extended(document, self._sorted_resources())
+        return others.extend_discovery(document, self._sorted_resources())
 
     def api_group(self, group: str) -> dict[str, Any] | None:
         """GET /apis/GROUP for a group that only other servers serve; None for any other."""
@@ -297,9 +297,13 @@ class Aggregator:
                 yield f"{plural}.{service.spec.group}", remaining or []
 
 
-def identity(user: User) -> list[tuple[str, str]]:
+def identity_headers(user: User) -> list[tuple[str, str]]:
     """The headers that identify the user to another server."""
-    extra = [(f"X-Remote-Extra-{quote(key, safe=LEGAL)}", value) for key in user.extra for value in user.extra[key]]
+    extra = [
+        (f"X-Remote-Extra-{quote(key, safe=HEADER_NAME_CHARS)}", value)
+        for key in user.extra
+        for value in user.extra[key]
+    ]
     groups = [("X-Remote-Group", group) for group in user.groups]
     return [("X-Remote-User", user.name), *([("X-Remote-Uid", user.uid)] if user.uid else []), *groups, *extra]
 

@@ -17,7 +17,7 @@ from control.api.status import to_status
 from control.apiserver.objects.reading import Listing
 from control.apiserver.rest.negotiation import JSON, PROTOBUF, YAML, Form
 from control.apiserver.rest.tables import partial, row_of, table
-from control.apiserver.rest.texts import STORED, Texts, dumps
+from control.apiserver.rest.texts import STORED, JsonCache, dumps
 from knarr.offload import compute
 from protos.k8s.meta_v1_pb2 import Status
 
@@ -37,14 +37,14 @@ T = TypeVar("T")
 
 def document(data: Any, status: int = 200, headers: Mapping[str, str] | None = None) -> web.Response:
     """A JSON body."""
-    return _written(dumps(data), status, headers)
+    return _json_response(dumps(data), status, headers)
 
 
-def _written(text: bytes, status: int = 200, headers: Mapping[str, str] | None = None) -> web.Response:
+def _json_response(text: bytes, status: int = 200, headers: Mapping[str, str] | None = None) -> web.Response:
     return web.Response(body=text, status=status, content_type=JSON, headers={**NO_CACHE, **(headers or {})})
 
 
-def failure(err: errors.ApiError) -> web.Response:
+def error_response(err: errors.ApiError) -> web.Response:
     """A Status body with the error's code, and a Retry-After header if the error has a delay."""
     headers = {}
     if err.details.retry_after_seconds:
@@ -60,7 +60,7 @@ def status_json(err: errors.ApiError) -> dict[str, Any]:
     return {"kind": "Status", "apiVersion": "v1", **encode(status)}
 
 
-def success(kind: Kind, name: str, uid: str = "", code: int = 200) -> web.Response:
+def success_response(kind: Kind, name: str, uid: str = "", code: int = 200) -> web.Response:
     """A Status that reports success."""
     status = Status(status="Success", code=code)
     status.details.name, status.details.group, status.details.kind = name, kind.group, kind.plural
@@ -68,12 +68,12 @@ def success(kind: Kind, name: str, uid: str = "", code: int = 200) -> web.Respon
     return document(to_json(status), code)
 
 
-def stored(kind: Kind, obj: Message, form: Form, include: str) -> web.Response:
+def stored_response(kind: Kind, obj: Message, form: Form, include: str) -> web.Response:
     """One object as it is stored."""
-    return _written(STORED.whole(obj)) if form == PLAIN else one(kind, obj, form, include)
+    return _json_response(STORED.whole(obj)) if form == PLAIN else object_response(kind, obj, form, include)
 
 
-def one(
+def object_response(
     kind: Kind, obj: Message, form: Form, include: str, code: int = 200, warnings: Sequence[str] = ()
 ) -> web.Response:
     """One object, as a write returns it. Warnings become headers."""
@@ -103,7 +103,7 @@ def _object(kind: Kind, obj: Any, form: Form, include: str) -> dict[str, Any]:
     return partial(obj) if form.transform else to_json(obj)
 
 
-async def listing(kind: Kind, page: Listing, form: Form, include: str, texts: Texts = STORED) -> web.Response:
+async def list_response(kind: Kind, page: Listing, form: Form, include: str, texts: JsonCache = STORED) -> web.Response:
     """A list of objects. If they differ from the stored ones, ``texts`` must be a new cache.
 
     The list is encoded in steps, so that a long list does not block other requests.
@@ -119,20 +119,20 @@ async def listing(kind: Kind, page: Listing, form: Form, include: str, texts: Te
         now = time.time()
         head = table(kind, [], now, include, metadata)
         rows = await _map_in_steps(page.items, lambda obj: _row(kind, obj, now, include, texts))
-        return _written(_with_parts(head, "rows", rows))
+        return _json_response(_with_parts(head, "rows", rows))
     if form.transform:
         type_meta = {"kind": "PartialObjectMetadataList", "apiVersion": "meta.k8s.io/v1"}
         parts = await _map_in_steps(page.items, lambda obj: dumps(partial(obj)))
-        return _written(_with_parts({**type_meta, "metadata": metadata}, "items", parts))
+        return _json_response(_with_parts({**type_meta, "metadata": metadata}, "items", parts))
     type_meta = {"kind": kind.custom.list_kind if kind.custom else f"{kind.kind}List", "apiVersion": kind.api_version}
     if form.encoding == YAML:
         data = {**type_meta, "metadata": metadata, "items": await _map_in_steps(page.items, encode)}
         return web.Response(body=(await compute(to_yaml, data)).encode(), content_type=YAML)
     parts = await _map_in_steps(page.items, texts.of)
-    return _written(_with_parts({**type_meta, "metadata": metadata}, "items", parts))
+    return _json_response(_with_parts({**type_meta, "metadata": metadata}, "items", parts))
 
 
-def _row(kind: Kind, obj: Any, now_s: float, include: str, texts: Texts) -> bytes:
+def _row(kind: Kind, obj: Any, now_s: float, include: str, texts: JsonCache) -> bytes:
     """A row of a table. Most clients request the metadata with it, whose JSON may already be cached."""
     if include in ("Object", "None"):
         return dumps(row_of(kind, obj, now_s, include))

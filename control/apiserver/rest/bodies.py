@@ -11,7 +11,7 @@ from control.api.decode import TYPE
 from control.api.kind import Kind
 from control.api.kinds import UnknownKind, by_kind
 from control.api.scalars import JSON
-from control.apiserver.objects.misfits import check_json, check_message, misfit, syntax
+from control.apiserver.objects.misfits import check_json, check_message, syntax_error_message, type_error_message
 from control.apiserver.objects.patching import strict_error
 from control.apiserver.rest.negotiation import PROTOBUF
 
@@ -60,7 +60,7 @@ def decode_object(kind: Kind, message: type[Any], data: bytes, content_type: str
             return Body(from_json(to_json(sent), message))
         unknown: list[tuple[str, str]] = []
         duplicates: list[str] = []
-        content = plain(data, type_, duplicates)
+        content = parse_body(data, type_, duplicates)
         obj = from_json(content, message, unknown=unknown, kind=kind)
     except DecodeError as err:
         if content is None and type_ in JSON_TYPES and data.strip() != b"null":
@@ -78,7 +78,7 @@ def expect(message: type[Any], obj: Any) -> Any:
     return obj
 
 
-def plain(data: bytes, type_: str, duplicates: list[str] | None = None) -> JSON:
+def parse_body(data: bytes, type_: str, duplicates: list[str] | None = None) -> JSON:
     """Parse JSON or YAML. ``duplicates`` receives a message for each duplicate key; without it they are errors.
 
     Raises DecodeError, UnsupportedMediaType.
@@ -109,12 +109,12 @@ def decode_patch(data: bytes, content_type: str, is_strict: bool) -> tuple[str, 
         raise errors.unknown_format(tuple(PATCH_TYPES))
     duplicates: list[str] = []
     try:
-        body = plain(data, type_ if type_.endswith("yaml") else "", duplicates)
+        body = parse_body(data, type_ if type_.endswith("yaml") else "", duplicates)
     except DecodeError as err:
         if type_.endswith("yaml"):
             raise errors.BadRequest(f"error decoding YAML: {err}") from err
         before = "" if PATCH_TYPES[type_] == "strategic" else "error decoding patch: "
-        raise errors.BadRequest(before + syntax(data)) from err
+        raise errors.BadRequest(before + syntax_error_message(data)) from err
     if duplicates and is_strict:
         raise errors.BadRequest(f"the patch cannot be read: strict decoding error: {', '.join(duplicates)}")
     return PATCH_TYPES[type_], body, duplicates
@@ -129,7 +129,7 @@ def _syntax_error(kind: Kind, data: bytes) -> errors.BadRequest:
     """The error for a body that is not JSON."""
     begin = data[:SHOWN_BYTES].decode("utf-8", "replace") if data[:1] == b"{" else data[:SHOWN_BYTES].hex()
     excerpt = f"{begin}{' ...' * (len(data) > SHOWN_BYTES)}" if data else "<empty>"
-    message = f"couldn't get version/kind; json parse error: {syntax(data)}"
+    message = f"couldn't get version/kind; json parse error: {syntax_error_message(data)}"
     return errors.BadRequest(
         f"the object provided is unrecognized (must be of type {kind.kind}): {message} ({excerpt})"
     )
@@ -140,7 +140,7 @@ def _decode_error(
 ) -> errors.BadRequest:
     """The error for content that is not an object of the kind."""
     path, text = field_errors[0]
-    detail = misfit(content, message, path) if path and content is not None else text
+    detail = type_error_message(content, message, path) if path and content is not None else text
     name, version = kind.kind, kind.version
     if path in TYPE and isinstance(content, dict):
         name, api_version = str(content.get("kind") or name), str(content.get("apiVersion") or kind.api_version)

@@ -10,7 +10,7 @@ from typing import Any
 from aiohttp import web
 
 from control.api import errors
-from control.apiserver.rest.answers import failure
+from control.apiserver.rest.answers import error_response
 
 HEAD_S, BODY_S = 30.0, 60.0
 """Timeouts for receiving the head of a request and its body. The TLS handshake has the timeout of a head."""
@@ -47,10 +47,10 @@ class _Connection(web.RequestHandler):
             super().data_received(data)
 
     def connection_lost(self, exc: BaseException | None) -> None:
-        self.set_answering(False)
+        self.set_handling(False)
         super().connection_lost(exc)
 
-    def set_answering(self, is_handling: bool) -> None:
+    def set_handling(self, is_handling: bool) -> None:
         """Record that a handler starts or finishes. In both cases no head is being received."""
         if self._closing is not None:
             self._closing.cancel()
@@ -61,17 +61,17 @@ class _Connection(web.RequestHandler):
             self._closing = asyncio.get_running_loop().call_later(HEAD_S, self.force_close)
 
 
-async def _answer(handler: Callable[[Any], Awaitable[web.StreamResponse]], request: Any) -> web.StreamResponse:
+async def _handle(handler: Callable[[Any], Awaitable[web.StreamResponse]], request: Any) -> web.StreamResponse:
     """Handle a request whose head has arrived."""
     path, _, query = request.raw_path.partition("?")
-    request.protocol.set_answering(True)
+    request.protocol.set_handling(True)
     try:
         if path.count("/") > SEGMENTS_MAX or query.count("&") >= PARAMETERS_MAX:
             message = f"a URL may have {SEGMENTS_MAX} segments in its path, and {PARAMETERS_MAX} parameters"
-            return failure(errors.BadRequest(message))
+            return error_response(errors.BadRequest(message))
         return await handler(request)
     finally:
-        request.protocol.set_answering(False)
+        request.protocol.set_handling(False)
 
 
 async def body_of(request: web.Request) -> bytes:
@@ -92,7 +92,7 @@ async def serving(app: web.Application, listen: str, tls: SSLContext | None) -> 
     await runner.setup()
     server, loop = runner.server, asyncio.get_running_loop()
     assert server is not None
-    server.request_handler = partial(_answer, server.request_handler)
+    server.request_handler = partial(_handle, server.request_handler)
     async with AsyncExitStack() as stack:
         stack.push_async_callback(runner.cleanup)
         for address in listen.split(","):

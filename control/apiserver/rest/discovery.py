@@ -123,7 +123,7 @@ def _resources(kind: Kind) -> Iterable[dict[str, Any]]:
 # -- aggregated --------------------------------------------------------------------------------------------------
 
 
-def aggregated(kinds: Kinds, core: bool, version: str) -> dict[str, Any]:
+def aggregated_discovery(kinds: Kinds, core: bool, version: str) -> dict[str, Any]:
     """The APIGroupDiscoveryList of /api (``core``) or /apis, in apidiscovery.k8s.io ``version``."""
     versions = {"": ["v1"]} if core else groups(kinds)
     return {

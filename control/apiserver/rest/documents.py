@@ -65,7 +65,7 @@ class Documents:
             return answers.document(self._others.extend(discovery.api_group_list(self._kinds)))
         body = _discovery_json(self._kinds, core_group, version, self._kinds.age)
         if not core_group and self._others.serves_any:
-            body = answers.dumps(self._others.extend(discovery.aggregated(self._kinds, core_group, version)))
+            body = answers.dumps(self._others.extend(discovery.aggregated_discovery(self._kinds, core_group, version)))
         etag = f'"{hashlib.sha256(body).hexdigest()[:32]}"'
         if request.headers.get("If-None-Match") == etag:
             # A 304 must not change the Content-Type of the response that the client has cached.
@@ -80,7 +80,7 @@ class Documents:
 
 @lru_cache(maxsize=4)
 def _discovery_json(kinds: Kinds, core_group: bool, version: str, age: int) -> bytes:
-    return answers.dumps(discovery.aggregated(kinds, core_group, version))
+    return answers.dumps(discovery.aggregated_discovery(kinds, core_group, version))
 
 
 def version() -> dict[str, str]:

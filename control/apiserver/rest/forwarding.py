@@ -10,9 +10,9 @@ from contextlib import aclosing
 from aiohttp import web
 
 from control.api import errors
-from control.apiserver.rest.websocket import ClientMessages, accept, offered
+from control.apiserver.rest.websocket import ClientMessages, accept, offered_protocols
 from knarr.streams.channels import PROTOCOLS, V4, V5
-from knarr.streams.forwarding import ChannelForwarder, Give, Take
+from knarr.streams.forwarding import ChannelForwarder, Receive, Send
 from knarr.streams.spdy.forwarding import TUNNEL, SpdyForwarder
 from knarr.streams.spdy.link import MessageStream, SpdyLink
 from protos.knarr import stream_pb2 as stream
@@ -34,7 +34,7 @@ async def forward_ports(request: web.Request, relay: Relay) -> web.WebSocketResp
     Raises BadRequest when the request does not upgrade to one of the protocols.
     """
 
-    async def forward(port: int, take: Take, give: Give) -> None:
+    async def forward(port: int, take: Receive, give: Send) -> None:
         try:
             async with aclosing(relay(port, _requests(take))) as responses:
                 async for response in responses:
@@ -42,7 +42,7 @@ async def forward_ports(request: web.Request, relay: Relay) -> web.WebSocketResp
         except errors.ApiError as err:
             raise OSError(err.message) from err
 
-    names = offered(request) or [V4]  # a client that names no protocol gets binary channels
+    names = offered_protocols(request) or [V4]  # a client that names no protocol gets binary channels
     channels = next((name for name in (V5, V4, V4_TEXT) if name in names and TUNNEL not in names), None)
     ports = ports_of(request) if channels else []
     socket = await accept(request, (channels or TUNNEL,))
@@ -70,7 +70,7 @@ def ports_of(request: web.Request) -> list[int]:
     return [int(text) for text in texts]
 
 
-async def _requests(take: Take) -> AsyncIterator[stream.PortForwardRequest]:
+async def _requests(take: Receive) -> AsyncIterator[stream.PortForwardRequest]:
     while data := await take():
         yield stream.PortForwardRequest(data=data)
     yield stream.PortForwardRequest(closed=True)

@@ -11,12 +11,12 @@ from aiohttp import web
 from control.api import errors
 from control.api.custom.status import warnings_of
 from control.api.kind import ANSWERED, Kind
-from control.apiserver.admission.remarks import collecting
-from control.apiserver.auth.authorization import Attributes, authorize, authorize_path, impersonated
-from control.apiserver.auth.revoked import admitted
+from control.apiserver.admission.remarks import collect_warnings
+from control.apiserver.auth.authorization import Attributes, authorize, authorize_path, resolve_impersonation
+from control.apiserver.auth.revoked import require_not_revoked
 from control.apiserver.nodes.relay import NodeRelay
 from control.apiserver.objects import accounts, pods
-from control.apiserver.objects.refusals import considered
+from control.apiserver.objects.refusals import run_handler
 from control.apiserver.objects.registry import Registry
 from control.apiserver.rest import answers, bodies, documents, health, insight, paths
 from control.apiserver.rest.aggregation import Aggregator
@@ -34,12 +34,12 @@ from control.apiserver.rest.requests import (
     program_of,
     read_body,
     read_delete_options,
+    requested_streams,
     selection,
-    wanted_streams,
 )
-from control.apiserver.rest.spdy import pass_on, wants_spdy
+from control.apiserver.rest.spdy import tunnel_to_kubelet, wants_spdy
 from control.apiserver.rest.streams import stream_channels, stream_log
-from control.apiserver.rest.texts import Texts
+from control.apiserver.rest.texts import JsonCache
 from control.apiserver.rest.watching import Renderer, stream_events
 from control.apiserver.rest.websocket import token_of
 from control.apiserver.store.feed import DEFINITIONS
@@ -138,10 +138,10 @@ async def errors_as_status(request: web.Request, handler: Handler) -> web.Stream
     try:
         return await handler(request)
     except errors.ApiError as err:
-        return answers.failure(err)
+        return answers.error_response(err)
     except ValueError as err:  # a bug, but the client still gets a Status
         log.exception("request failed", extra={"method": request.method, "path": request.path})
-        return answers.failure(errors.InternalError(f"Internal error occurred: {err}"))
+        return answers.error_response(errors.InternalError(f"Internal error occurred: {err}"))
 
 
 async def _begin(request: web.Request, response: web.StreamResponse) -> None:
@@ -213,7 +213,7 @@ class Gateway:
             request[ENTRY] = entry
             if request.method not in READS:
                 await self._registry.turns.take(f"{request.method} {agent}")
-            return await considered(
+            return await run_handler(
                 self._registry, lambda: self._handle(request, path), has_begun=lambda: BEGUN in request
             )
 
@@ -228,7 +228,7 @@ class Gateway:
         is_read = request.method == "HEAD" or path.startswith(("/api/", "/apis/", insight.ROOT))
         authorize_path(user, "get" if is_read else request.method.lower(), path, feed)
         if path.startswith(insight.ROOT):
-            return await insight.answer(self._registry, user, request, path.removeprefix(insight.ROOT))
+            return await insight.handle(self._registry, user, request, path.removeprefix(insight.ROOT))
         if path == "/metrics/slis" and request.method == "GET":
             return web.Response(text=self._health.metrics(await self._store_error()), headers=TEXT_FORMAT)
         if path == "/metrics" and request.method == "GET":
@@ -253,7 +253,7 @@ class Gateway:
 
     async def _user(self, request: web.Request) -> User:
         """The caller, or the user whom they impersonate. Raises Unauthorized, Forbidden."""
-        return impersonated(await self._caller(request), request.headers.items(), self._registry.feed)
+        return resolve_impersonation(await self._caller(request), request.headers.items(), self._registry.feed)
 
     async def _caller(self, request: web.Request) -> User:
         """The user of the client certificate, or else of the token. Raises Unauthorized for invalid credentials.
@@ -261,13 +261,13 @@ class Gateway:
         Without TLS every caller is ``LOCAL``; with neither a certificate nor a token, the caller is ``ANONYMOUS``.
         """
         if self._authenticate is not None:
-            return admitted(self._authenticate(token_of(request)), self._registry.feed)
+            return require_not_revoked(self._authenticate(token_of(request)), self._registry.feed)
         transport = request.transport
         tls = transport.get_extra_info("ssl_object") if transport is not None else None
         if tls is None:
             return LOCAL
         if certificate := tls.getpeercert(binary_form=True):
-            return admitted(user_of_der(certificate), self._registry.feed)
+            return require_not_revoked(user_of_der(certificate), self._registry.feed)
         token = token_of(request)
         return ANONYMOUS if token is None else await accounts.user_of_token(self._registry, token)
 
@@ -278,7 +278,7 @@ class Gateway:
         kind, fields = target.kind, request.query.get("fieldSelector", "")
         attributes = Attributes.of(verb, kind, target.namespace, target.name, target.subresource, fields)
         authorize(user, attributes, self._registry.feed)
-        with collecting(kind) as warnings:
+        with collect_warnings(kind) as warnings:
             response: web.StreamResponse = await handler(request, target, user.using(program_of(request)))
         if not response.prepared:
             answers.warn(response, warnings)
@@ -308,14 +308,14 @@ class Gateway:
     async def _get(self, request: web.Request, target: Target, user: User) -> web.Response:
         obj = await self._registry.get(target.kind, target.namespace, target.name)
         form, include = _form(request, target.kind), request.query.get("includeObject", "")
-        return await compute(answers.stored, target.kind, obj, form, include)
+        return await compute(answers.stored_response, target.kind, obj, form, include)
 
     async def _list(self, request: web.Request, target: Target, user: User) -> web.Response:
         options = list_options(request.query, watching=False)
         selected = await selection(request, target)
         page = await self._registry.list(selected, options.limit, options.token, options.version, options.match)
         include = request.query.get("includeObject", "")
-        return await answers.listing(target.kind, page, _form(request, target.kind), include)
+        return await answers.list_response(target.kind, page, _form(request, target.kind), include)
 
     async def _watch(self, request: web.Request, target: Target, user: User) -> web.StreamResponse:
         options = list_options(request.query, watching=True)
@@ -328,14 +328,14 @@ class Gateway:
         body = await read_body(request, target.kind, target.kind.message)
         dry_run = is_dry_run(request.query, "CreateOptions")
         obj = await self._registry.create(body.obj, target.namespace, user, dry_run)
-        return await _one(request, target.kind, obj, 201, body.warnings)
+        return await _object_response(request, target.kind, obj, 201, body.warnings)
 
     async def _update(self, request: web.Request, target: Target, user: User) -> web.Response:
         body = await read_body(request, target.kind, target.kind.message)
         check_name(target, body.obj)
         dry_run = is_dry_run(request.query, "UpdateOptions")
         obj = await self._registry.update(body.obj, target.subresource, user, dry_run, target.namespace)
-        return await _one(request, target.kind, obj, 200, body.warnings)
+        return await _object_response(request, target.kind, obj, 200, body.warnings)
 
     async def _patch(self, request: web.Request, target: Target, user: User) -> web.Response:
         is_strict = request.query.get("fieldValidation") == "Strict"
@@ -352,24 +352,24 @@ class Gateway:
         warnings = [*bodies.warnings_of(unknown), *duplicates]
         if request.query.get("fieldValidation") == "Ignore":
             warnings.clear()
-        return await _one(request, target.kind, obj, 201 if is_new else 200, warnings)
+        return await _object_response(request, target.kind, obj, 201 if is_new else 200, warnings)
 
     async def _delete(self, request: web.Request, target: Target, user: User) -> web.Response:
         options = await read_delete_options(request, target.kind)
         obj, gone = await self._registry.delete(target.kind, target.namespace, target.name, options, user)
         if gone and target.kind.plural not in RETURNED_WHEN_GONE:
-            return answers.success(target.kind, target.name, obj.metadata.uid)
-        return await _one(request, target.kind, obj)
+            return answers.success_response(target.kind, target.name, obj.metadata.uid)
+        return await _object_response(request, target.kind, obj)
 
     async def _delete_collection(self, request: web.Request, target: Target, user: User) -> web.Response:
         options = await read_delete_options(request, target.kind)
         deleted = await self._registry.delete_collection(await selection(request, target), options, user)
         include = request.query.get("includeObject", "")
-        return await answers.listing(target.kind, deleted, _form(request, target.kind), include, Texts())
+        return await answers.list_response(target.kind, deleted, _form(request, target.kind), include, JsonCache())
 
     async def _get_scale(self, request: web.Request, target: Target, user: User) -> web.Response:
         scale = await self._registry.get_scale(target.kind, target.namespace, target.name)
-        return await _one(request, target.kind, scale)
+        return await _object_response(request, target.kind, scale)
 
     async def _update_scale(self, request: web.Request, target: Target, user: User) -> web.Response:
         body = await read_body(request, target.kind, Scale)
@@ -378,35 +378,35 @@ class Gateway:
         scale = await self._registry.update_scale(
             target.kind, body.obj, user, is_dry_run(request.query, "UpdateOptions")
         )
-        return await _one(request, target.kind, scale)
+        return await _object_response(request, target.kind, scale)
 
     async def _bind(self, request: web.Request, target: Target, user: User) -> web.Response:
         binding: core.Binding = (await read_body(request, target.kind, core.Binding)).obj
         bind_args = (target.namespace, target.name, binding.target.name, binding.metadata.uid)
         await pods.bind(self._registry, *bind_args, user, dry_run=is_dry_run(request.query, "CreateOptions"))
-        return answers.success(target.kind, target.name, code=201)
+        return answers.success_response(target.kind, target.name, code=201)
 
     async def _evict(self, request: web.Request, target: Target, user: User) -> web.Response:
         eviction: policy.Eviction = (await read_body(request, target.kind, policy.Eviction)).obj
         if is_dry_run(request.query, "CreateOptions"):
             eviction.deleteOptions.dryRun.append("All")
         await pods.evict(self._registry, target.namespace, target.name, delete_options(eviction.deleteOptions), user)
-        return answers.success(target.kind, target.name, code=201)
+        return answers.success_response(target.kind, target.name, code=201)
 
     async def _create_token(self, request: web.Request, target: Target, user: User) -> web.Response:
         token_request = (await read_body(request, target.kind, TokenRequest)).obj
         token = await accounts.create_token(self._registry, target.namespace, target.name, token_request, user)
-        return await _one(request, target.kind, token, 201)
+        return await _object_response(request, target.kind, token, 201)
 
     async def _exec(self, request: web.Request, target: Target, user: User) -> web.StreamResponse:
         container = container_ref(request, target)
         start = stream.ExecStart(
-            target=container, command=request.query.getall("command", []), **wanted_streams(request)
+            target=container, command=request.query.getall("command", []), **requested_streams(request)
         )
         await self._relay.check(target.namespace, target.name, container.container)
         await self._admit_stream(request, target, user)
         if wants_spdy(request):
-            return await pass_on(request, target, self._relay)
+            return await tunnel_to_kubelet(request, target, self._relay)
         first = stream.ExecRequest(start=start)
         return await stream_channels(request, stream.ExecRequest, lambda rest: self._relay.exec(first, rest))
 
@@ -415,15 +415,15 @@ class Gateway:
         await self._relay.check(target.namespace, target.name, container.container)
         await self._admit_stream(request, target, user)
         if wants_spdy(request):
-            return await pass_on(request, target, self._relay)
-        first = stream.AttachRequest(start=stream.AttachStart(target=container, **wanted_streams(request)))
+            return await tunnel_to_kubelet(request, target, self._relay)
+        first = stream.AttachRequest(start=stream.AttachStart(target=container, **requested_streams(request)))
         return await stream_channels(request, stream.AttachRequest, lambda rest: self._relay.attach(first, rest))
 
     async def _port_forward(self, request: web.Request, target: Target, user: User) -> web.StreamResponse:
         await self._relay.check(target.namespace, target.name, "")
         await self._admit_stream(request, target, user)
         if wants_spdy(request):
-            return await pass_on(request, target, self._relay)
+            return await tunnel_to_kubelet(request, target, self._relay)
 
         def connect(port: int, rest: AsyncIterator[Any]) -> AsyncGenerator[stream.PortForwardResponse, None]:
             start = stream.PortForwardStart(namespace=target.namespace, pod=target.name, port=port)
@@ -480,9 +480,9 @@ def _form(request: web.Request, kind: Kind) -> Form:
     return form
 
 
-async def _one(
+async def _object_response(
     request: web.Request, kind: Kind, obj: Any, code: int = 200, warnings: list[str] | None = None
 ) -> web.Response:
     all_warnings = [*(warnings or ()), *(warnings_of(obj) if kind is DEFINITIONS and request.method != "GET" else ())]
     form, include = _form(request, kind), request.query.get("includeObject", "")
-    return await compute(answers.one, kind, obj, form, include, code, all_warnings)
+    return await compute(answers.object_response, kind, obj, form, include, code, all_warnings)

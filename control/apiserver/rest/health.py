@@ -8,7 +8,7 @@ from collections.abc import Collection, Mapping
 
 from knarr.metrics import Text
 
-PAGES = ("/healthz", "/livez", "/readyz")
+ENDPOINTS = ("/healthz", "/livez", "/readyz")
 WITH_STORE = ("/healthz", "/readyz")
 """The endpoints that fail without the store. /livez does not, because restarting the server would not help."""
 
@@ -26,7 +26,7 @@ class Health:
         """
         endpoint, name = f"/{path.strip('/').partition('/')[0]}", path.strip("/").partition("/")[2]
         checks = _checks(endpoint, store)
-        if endpoint not in PAGES or (name and name not in checks):
+        if endpoint not in ENDPOINTS or (name and name not in checks):
             return None
         results = {check: error for check, error in checks.items() if check not in excluded and name in ("", check)}
         self._results.update((endpoint[1:], check, "error" if error else "success") for check, error in results.items())
@@ -41,7 +41,7 @@ class Health:
     def metrics(self, store: str) -> str:
         """The body of /metrics/slis."""
         text = Text()
-        for endpoint in PAGES:
+        for endpoint in ENDPOINTS:
             for name, error in _checks(endpoint, store).items():
                 text.gauge(
                     "kubernetes_healthcheck", "Whether a check passes.", int(not error), name=name, type=endpoint[1:]

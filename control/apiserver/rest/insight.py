@@ -20,9 +20,9 @@ from control.apiserver.store.identity import User
 from protos.knarr import insight_pb2 as pb
 
 ROOT = "/knarr/v1/"
-Answer = Callable[[Registry, User, Any], Awaitable[Message]]
+Handler = Callable[[Registry, User, Any], Awaitable[Message]]
 
-ROUTES: dict[str, tuple[type[Message], Answer]] = {
+ROUTES: dict[str, tuple[type[Message], Handler]] = {
     "moment": (pb.MomentRequest, insight.moment),
     "history": (pb.HistoryRequest, insight.versions),
     "changes": (pb.ChangesRequest, insight.writes),
@@ -34,7 +34,7 @@ ROUTES: dict[str, tuple[type[Message], Answer]] = {
 OBJECT = ("apiVersion", "kind", "namespace", "name")
 
 
-async def answer(registry: Registry, user: User, request: web.Request, name: str) -> web.Response:
+async def handle(registry: Registry, user: User, request: web.Request, name: str) -> web.Response:
     """Handle one request. Raises ApiErrors."""
     if name not in ROUTES:
         raise errors.NotFound(f"{ROOT}{name[:40]} does not exist: the endpoints are {', '.join(ROUTES)}")

@@ -13,7 +13,7 @@ ATTRIBUTES = frozenset(
 """The attributes whose values are URLs."""
 
 
-def below(address: str, prefix: str, host: str) -> str:
+def add_prefix(address: str, prefix: str, host: str) -> str:
     """Add ``prefix`` to a URL on the server ``host``. Relative URLs and those of other servers are unchanged."""
     parts = urlsplit(address)
     if parts.netloc not in ("", host) or not parts.path.startswith("/") or parts.path.startswith(prefix):
@@ -42,7 +42,7 @@ class _Writer(HTMLParser):
         before = self.get_starttag_text() or ""
         after = before
         for name, value in attrs:
-            if name in ATTRIBUTES and value and (new := below(value, self._prefix, self._host)) != value:
+            if name in ATTRIBUTES and value and (new := add_prefix(value, self._prefix, self._host)) != value:
                 after = after.replace(value, new, 1) if value in after else after.replace(escape(value), escape(new), 1)
         if after != before:
             self._changes.append((self.getpos(), before, after))

@@ -8,7 +8,7 @@ from multidict import MultiMapping
 from control.api import errors
 from control.api.groups.group import Group
 from control.api.selectors import number
-from control.api.validation.faults import Faults
+from control.api.validation.faults import FieldErrors
 from control.api.validation.objectmeta import validate_field_manager
 from control.apiserver.objects.registry import DeleteOptions
 from knarr.units import parse_duration
@@ -17,10 +17,10 @@ from protos.k8s.meta_v1_pb2 import DeleteOptions as DeleteOptionsMessage
 VALIDATIONS = ("", "Ignore", "Strict", "Warn")
 MATCHES = ("Exact", "NotOlderThan", "")
 PROPAGATIONS = ("Foreground", "Background", "Orphan", "nil")
-AT = "resourceVersionMatch"
+MATCH_FIELD = "resourceVersionMatch"
 
 
-def whole_number(query: Mapping[str, str], name: str) -> int:
+def int_parameter(query: Mapping[str, str], name: str) -> int:
     """A number in the query; 0 if it is missing. Raises BadRequest."""
     text = query.get(name) or "0"
     parsed = number(text)
@@ -44,7 +44,7 @@ def check_timeout(query: Mapping[str, str]) -> None:
         raise errors.BadRequest(f"invalid timeout specified in the request URL - {message}") from err
 
 
-def _raise_if_invalid(options: str, field_errors: Faults) -> None:
+def _raise_if_invalid(options: str, field_errors: FieldErrors) -> None:
     if field_errors.causes:
         raise errors.invalid(Group("meta.k8s.io").kind(options, "", namespaced=False), "", field_errors.causes)
 
@@ -68,15 +68,15 @@ class ListOptions:
 def list_options(query: Mapping[str, str], watching: bool) -> ListOptions:
     """The options of a list or watch. Raises BadRequest, Invalid."""
     options = ListOptions(
-        max(whole_number(query, "limit"), 0),
+        max(int_parameter(query, "limit"), 0),
         query.get("continue", ""),
         query.get("resourceVersion", ""),
-        query.get(AT, ""),
-        max(whole_number(query, "timeoutSeconds"), 0),
+        query.get(MATCH_FIELD, ""),
+        max(int_parameter(query, "timeoutSeconds"), 0),
         flag(query, "allowWatchBookmarks"),
         flag(query, "sendInitialEvents"),
     )
-    field_errors = Faults()
+    field_errors = FieldErrors()
     (_check_watch if watching else _check_list)(options, "sendInitialEvents" in query, field_errors)
     _raise_if_invalid("ListOptions", field_errors)
     if options.token and options.version not in ("", "0"):
@@ -84,32 +84,32 @@ def list_options(query: Mapping[str, str], watching: bool) -> ListOptions:
     return options
 
 
-def _check_list(options: ListOptions, has_initial: bool, field_errors: Faults) -> None:
+def _check_list(options: ListOptions, has_initial: bool, field_errors: FieldErrors) -> None:
     if options.match:
         if not options.version:
-            field_errors.forbidden(AT, "resourceVersionMatch is forbidden unless resourceVersion is provided")
+            field_errors.forbidden(MATCH_FIELD, "resourceVersionMatch is forbidden unless resourceVersion is provided")
         if options.token:
-            field_errors.forbidden(AT, "resourceVersionMatch is forbidden when continue is provided")
+            field_errors.forbidden(MATCH_FIELD, "resourceVersionMatch is forbidden when continue is provided")
         if options.match not in MATCHES:
-            field_errors.not_supported(AT, options.match, MATCHES, in_order=True)
+            field_errors.not_supported(MATCH_FIELD, options.match, MATCHES, in_order=True)
         if options.match == "Exact" and options.version == "0":
-            field_errors.forbidden(AT, 'resourceVersionMatch "exact" is forbidden for resourceVersion "0"')
+            field_errors.forbidden(MATCH_FIELD, 'resourceVersionMatch "exact" is forbidden for resourceVersion "0"')
     if has_initial:
         field_errors.forbidden("sendInitialEvents", "sendInitialEvents is forbidden for list")
 
 
-def _check_watch(options: ListOptions, has_initial: bool, field_errors: Faults) -> None:
+def _check_watch(options: ListOptions, has_initial: bool, field_errors: FieldErrors) -> None:
     if has_initial and options.match != "NotOlderThan":
-        field_errors.forbidden(AT, "sendInitialEvents requires setting resourceVersionMatch to NotOlderThan")
+        field_errors.forbidden(MATCH_FIELD, "sendInitialEvents requires setting resourceVersionMatch to NotOlderThan")
     if options.match:
         if not has_initial:
             field_errors.forbidden(
-                AT, "resourceVersionMatch is forbidden for watch unless sendInitialEvents is provided"
+                MATCH_FIELD, "resourceVersionMatch is forbidden for watch unless sendInitialEvents is provided"
             )
         if options.match != "NotOlderThan":
-            field_errors.not_supported(AT, options.match, ("NotOlderThan",))
+            field_errors.not_supported(MATCH_FIELD, options.match, ("NotOlderThan",))
     if options.token and (options.match or options.version in ("", "0")):
-        field_errors.forbidden(AT, "resourceVersionMatch is forbidden when continue is provided")
+        field_errors.forbidden(MATCH_FIELD, "resourceVersionMatch is forbidden when continue is provided")
 
 
 # -- writing -----------------------------------------------------------------------------------------------------
@@ -117,7 +117,7 @@ def _check_watch(options: ListOptions, has_initial: bool, field_errors: Faults) 
 
 def is_dry_run(query: MultiMapping[str], options: str, patch_type: str = "") -> bool:
     """Whether a write is a dry run. Validates all its options, whose kind is ``options``. Raises Invalid."""
-    field_errors, manager = Faults(), query.get("fieldManager", "")
+    field_errors, manager = FieldErrors(), query.get("fieldManager", "")
     if patch_type == "apply" and not manager:
         field_errors.required("fieldManager", "is required for apply patch")
     elif patch_type not in ("", "apply") and "force" in query:
@@ -131,7 +131,7 @@ def is_dry_run(query: MultiMapping[str], options: str, patch_type: str = "") -> 
     return bool(dry_run)
 
 
-def _check_dry_run(values: list[str], field_errors: Faults) -> None:
+def _check_dry_run(values: list[str], field_errors: FieldErrors) -> None:
     if any(value != "All" for value in values):
         field_errors.not_supported("dryRun", values, ("All",))
 
@@ -143,7 +143,7 @@ def queried_delete_options(query: MultiMapping[str]) -> DeleteOptions:
     """The options of a deletion whose request has no body. Raises BadRequest, Invalid."""
     message = DeleteOptionsMessage(dryRun=query.getall("dryRun", []))
     if "gracePeriodSeconds" in query:
-        message.gracePeriodSeconds = whole_number(query, "gracePeriodSeconds")
+        message.gracePeriodSeconds = int_parameter(query, "gracePeriodSeconds")
     if "propagationPolicy" in query:
         message.propagationPolicy = query["propagationPolicy"]
     if "orphanDependents" in query:
@@ -153,7 +153,7 @@ def queried_delete_options(query: MultiMapping[str]) -> DeleteOptions:
 
 def delete_options(message: DeleteOptionsMessage) -> DeleteOptions:
     """The options in a message. Raises Invalid."""
-    field_errors, propagation = Faults(), message.propagationPolicy
+    field_errors, propagation = FieldErrors(), message.propagationPolicy
     if message.HasField("orphanDependents"):
         if message.HasField("propagationPolicy"):
             conflict = "orphanDependents and deletionPropagation cannot be both set"

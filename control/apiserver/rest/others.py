@@ -12,7 +12,7 @@ from protos.k8s.apiregistration_v1_pb2 import APIService
 Resources = Sequence[dict[str, Any]]
 
 
-def extended(document: dict[str, Any], served: Mapping[str, Resources]) -> dict[str, Any]:
+def extend_discovery(document: dict[str, Any], served: Mapping[str, Resources]) -> dict[str, Any]:
     """Add what ``served`` has to an APIGroupList or an APIGroupDiscoveryList, in the same order."""
     is_list = document["kind"] == "APIGroupList"
     items: list[dict[str, Any]] = document["groups" if is_list else "items"]
@@ -33,7 +33,7 @@ def extended(document: dict[str, Any], served: Mapping[str, Resources]) -> dict[
 
 def api_group(group: str, served: Mapping[str, Resources]) -> dict[str, Any] | None:
     """GET /apis/GROUP for a group that only other servers serve; None for any other."""
-    groups = extended({"kind": "APIGroupList", "groups": []}, served)["groups"]
+    groups = extend_discovery({"kind": "APIGroupList", "groups": []}, served)["groups"]
     return next(({"kind": "APIGroup", "apiVersion": "v1", **entry} for entry in groups if entry["name"] == group), None)
 
 

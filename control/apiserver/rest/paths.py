@@ -29,15 +29,15 @@ def parse(kinds: Kinds, path: str) -> Target | None:
     """The target that a path names, or None when it names nothing that is served."""
     parts = [part for part in path.split("/") if part]
     if parts[:1] == ["api"] and len(parts) > 2:
-        return _below(kinds, "", parts[1], parts[2:])
+        return _parse_in_version(kinds, "", parts[1], parts[2:])
     if parts[:1] == ["apis"] and len(parts) > 3:
-        return _below(kinds, parts[1], parts[2], parts[3:])
+        return _parse_in_version(kinds, parts[1], parts[2], parts[3:])
     return None
 
 
-def _below(kinds: Kinds, group: str, version: str, rest: list[str]) -> Target | None:
+def _parse_in_version(kinds: Kinds, group: str, version: str, rest: list[str]) -> Target | None:
     if rest[0] == "watch" and len(rest) > 1 and rest[1] != "watch":
-        target = _below(kinds, group, version, rest[1:])
+        target = _parse_in_version(kinds, group, version, rest[1:])
         return replace(target, is_watch=True) if target is not None and not target.subresource else None
     if rest[0] == "namespaces" and len(rest) > 2 and not _is_of_namespace(group, rest):
         return _resource(kinds, group, version, rest[2:], rest[1])

@@ -23,15 +23,15 @@ from control.tunnel import Unreachable, tunnel, wants_upgrade
 from protos.k8s import core_v1_pb2 as core
 
 PODS, NODES = by_name("pods"), by_name("nodes")
-OF_ONE_CONNECTION = frozenset(
+HOP_BY_HOP = frozenset(
     [
         *("connection", "keep-alive", "proxy-authenticate", "proxy-authorization"),
         *("te", "trailer", "transfer-encoding", "upgrade"),
     ]
 )
-SECRET = ("authorization", "impersonate-")
+CREDENTIAL_HEADERS = ("authorization", "impersonate-")
 """Headers that are for the apiserver only."""
-ADDED = ("Content-Type", "User-Agent", "Accept", "Accept-Encoding")
+AUTO_HEADERS = ("Content-Type", "User-Agent", "Accept", "Accept-Encoding")
 """Headers that aiohttp would add. API servers treat a body without a type as JSON, so no type may be added."""
 CONNECT_S = 30.0
 _UNCHECKED = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
@@ -126,19 +126,19 @@ class Proxy:
             connector = aiohttp.TCPConnector(limit=0)
             timeout = aiohttp.ClientTimeout(total=None, sock_connect=CONNECT_S)
             self._session = aiohttp.ClientSession(
-                connector=connector, timeout=timeout, auto_decompress=False, skip_auto_headers=ADDED
+                connector=connector, timeout=timeout, auto_decompress=False, skip_auto_headers=AUTO_HEADERS
             )
         return self._session
 
     async def serve(self, request: web.Request, target: Target) -> web.StreamResponse:
         """Proxy ``request`` to its backend. Raises ApiError if there is none, or if it does not respond."""
-        path, prefix = _below(request, target)
+        path, prefix = _split_path(request, target)
         if not path and request.method in ("GET", "HEAD"):
             query = f"?{request.rel_url.raw_query_string}" if request.rel_url.raw_query_string else ""
             return web.Response(status=301, headers={"Location": f"{prefix}/{query}"})
         backend = await find(self._registry, self._relay, target)
         url = backend.url(path or "/", request.rel_url.raw_query_string)
-        headers = _forwarded(request, prefix)
+        headers = _backend_headers(request, prefix)
         try:
             if wants_upgrade(request):
                 return await tunnel(request, str(url), backend.tls or _UNCHECKED, headers)
@@ -158,12 +158,10 @@ class Proxy:
         options: Any = {"data": body, "allow_redirects": False, "ssl": tls or _UNCHECKED}
         call = self._client().request(request.method, url, headers=headers, **options)
         async with call as upstream:
-            end_to_end = [
-                (name, value) for name, value in upstream.headers.items() if name.lower() not in OF_ONE_CONNECTION
-            ]
+            end_to_end = [(name, value) for name, value in upstream.headers.items() if name.lower() not in HOP_BY_HOP]
             response = web.StreamResponse(status=upstream.status, reason=upstream.reason)
             for name, value in end_to_end:
-                moved = links.below(value, prefix, url.authority) if name.lower() == "location" else value
+                moved = links.add_prefix(value, prefix, url.authority) if name.lower() == "location" else value
                 response.headers.add(name, moved)
             if _is_page(upstream):
                 page = links.rewrite((await upstream.read()).decode("utf-8", "surrogateescape"), prefix, url.authority)
@@ -179,7 +177,7 @@ class Proxy:
             return response
 
 
-def _below(request: web.Request, target: Target) -> tuple[str, str]:
+def _split_path(request: web.Request, target: Target) -> tuple[str, str]:
     """The encoded path after ``proxy``, and the path up to it."""
     parts = request.rel_url.raw_path.split("/")
     count = 8 if target.namespace else 6
@@ -187,17 +185,17 @@ def _below(request: web.Request, target: Target) -> tuple[str, str]:
     return ("/" + "/".join(rest) if rest else ""), "/".join(parts[:count])
 
 
-def passed_on(request: web.Request) -> list[tuple[str, str]]:
+def forwardable_headers(request: web.Request) -> list[tuple[str, str]]:
     """The headers of a request that may be forwarded to another server."""
-    dropped = OF_ONE_CONNECTION | {"host"}
+    dropped = HOP_BY_HOP | {"host"}
     end_to_end = ((name, value) for name, value in request.headers.items() if name.lower() not in dropped)
-    return [(name, value) for name, value in end_to_end if not name.lower().startswith(SECRET)]
+    return [(name, value) for name, value in end_to_end if not name.lower().startswith(CREDENTIAL_HEADERS)]
 
 
-def _forwarded(request: web.Request, prefix: str) -> list[tuple[str, str]]:
+def _backend_headers(request: web.Request, prefix: str) -> list[tuple[str, str]]:
     """The headers for the backend."""
     return [
-        *passed_on(request),
+        *forwardable_headers(request),
         ("X-Forwarded-For", request.remote or ""),
         ("X-Forwarded-Host", request.host),
         ("X-Forwarded-Proto", request.scheme),

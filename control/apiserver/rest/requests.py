@@ -12,14 +12,14 @@ from control.api.kind import Kind
 from control.api.scalars import JSON
 from control.api.times import parse_rfc3339
 from control.apiserver.admission import remarks
-from control.apiserver.objects.deletion import LEFT_BY_DEFAULT, ORPHAN_BY_DEFAULT
-from control.apiserver.objects.misfits import misfit, syntax
+from control.apiserver.objects.deletion import ORPHAN_BY_DEFAULT, ORPHANING_KINDS
+from control.apiserver.objects.misfits import syntax_error_message, type_error_message
 from control.apiserver.objects.reading import select
 from control.apiserver.objects.registry import DeleteOptions
 from control.apiserver.rest import bodies
 from control.apiserver.rest.connections import body_of
 from control.apiserver.rest.negotiation import PROTOBUF
-from control.apiserver.rest.options import delete_options, flag, queried_delete_options, whole_number
+from control.apiserver.rest.options import delete_options, flag, int_parameter, queried_delete_options
 from control.apiserver.rest.paths import Target
 from knarr.offload import compute
 from protos.k8s.meta_v1_pb2 import DeleteOptions as DeleteOptionsMessage
@@ -62,7 +62,7 @@ async def read_delete_options(request: web.Request, kind: Kind) -> DeleteOptions
     """Options from the body, or else from the query. Raises BadRequest, Invalid."""
     data, type_ = await body_of(request), bodies.media_type(request.headers.get("Content-Type", ""))
     options = await compute(_decode_options, data, type_) if data else queried_delete_options(request.query)
-    if options.propagation or kind.native not in LEFT_BY_DEFAULT:
+    if options.propagation or kind.native not in ORPHANING_KINDS:
         return options
     if kind.native == "Job":
         remarks.add(
@@ -77,14 +77,18 @@ def _decode_options(data: bytes, type_: str) -> DeleteOptions:
     try:
         if type_ == PROTOBUF:
             return delete_options(bodies.expect(DeleteOptionsMessage, from_envelope(data, DeleteOptionsMessage)))
-        content = bodies.plain(data, type_) or {}
+        content = bodies.parse_body(data, type_) or {}
         return delete_options(from_json(content, DeleteOptionsMessage, unknown=[]))
     except DecodeError as err:
         path, text = err.errors[0]
         if content is None and type_ != PROTOBUF:
-            raise errors.BadRequest(f"couldn't get version/kind; json parse error: {syntax(data)}") from err
+            raise errors.BadRequest(
+                f"couldn't get version/kind; json parse error: {syntax_error_message(data)}"
+            ) from err
         is_type_error = path and path not in TYPE
-        raise errors.BadRequest(misfit(content, DeleteOptionsMessage, path) if is_type_error else text) from err
+        raise errors.BadRequest(
+            type_error_message(content, DeleteOptionsMessage, path) if is_type_error else text
+        ) from err
 
 
 def program_of(request: web.Request) -> str:
@@ -101,7 +105,7 @@ def container_ref(request: web.Request, target: Target) -> stream.ContainerRef:
     return stream.ContainerRef(namespace=target.namespace, pod=target.name, container=container)
 
 
-def wanted_streams(request: web.Request) -> dict[str, bool]:
+def requested_streams(request: web.Request) -> dict[str, bool]:
     """Which streams an exec or attach opens."""
     return {name: flag(request.query, name) for name in ("stdin", "stdout", "stderr", "tty")}
 
@@ -114,14 +118,14 @@ def log_request(request: web.Request, target: Target) -> stream.LogRequest:
         follow=flag(query, "follow"),
         previous=flag(query, "previous"),
         timestamps=flag(query, "timestamps"),
-        since_seconds=whole_number(query, "sinceSeconds"),
-        limit_bytes=whole_number(query, "limitBytes"),
+        since_seconds=int_parameter(query, "sinceSeconds"),
+        limit_bytes=int_parameter(query, "limitBytes"),
         stream=query.get("stream", ""),
     )
     if log_options.stream not in ("", "All", "Stdout", "Stderr"):
         raise errors.BadRequest(f"stream: {log_options.stream!r} is not one of All, Stdout and Stderr")
     if query.get("tailLines"):
-        log_options.tail_lines = whole_number(query, "tailLines")
+        log_options.tail_lines = int_parameter(query, "tailLines")
         if log_options.stream not in ("", "All"):
             raise errors.BadRequest("tailLines and a specific stream are mutually exclusive")
     if query.get("sinceTime"):

@@ -16,9 +16,9 @@ def wants_spdy(request: web.Request) -> bool:
     return request.headers.get("Upgrade", "").upper() == "SPDY/3.1"
 
 
-async def pass_on(request: web.Request, target: Target, relay: NodeRelay) -> web.StreamResponse:
+async def tunnel_to_kubelet(request: web.Request, target: Target, relay: NodeRelay) -> web.StreamResponse:
     """Connect the client with the kubelet's stream. Raises ApiError."""
-    pod, node = await relay.place_of(target.namespace, target.name)
+    pod, node = await relay.pod_and_node(target.namespace, target.name)
     url, tls = relay.http_of(node)
     names = [target.namespace, target.name]
     if target.subresource == "portforward":

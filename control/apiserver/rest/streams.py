@@ -12,7 +12,7 @@ from control.api import errors
 from control.apiserver.rest.answers import status_json
 from control.apiserver.rest.websocket import accept, accept_lossless
 from control.relay import Relay
-from control.tunnel import Answered
+from control.tunnel import HijackedResponse
 from knarr.streams import status
 from knarr.streams.channels import PROTOCOLS, RESIZE, STDERR, STDIN, STDOUT, V1, WebSocketChannels
 from knarr.streams.sizes import SizeReader
@@ -43,7 +43,7 @@ async def stream_channels(request: web.Request, message: type[Any], relay: Relay
             pump.cancel()
             client.cancel()
             await asyncio.gather(pump, client, return_exceptions=True)
-    return Answered(101)
+    return HijackedResponse(101)
 
 
 async def stream_log(request: web.Request, chunks: AsyncIterator[stream.LogChunk]) -> web.WebSocketResponse:

@@ -20,7 +20,7 @@ def dumps(data: Any) -> bytes:
     return json.dumps(data, separators=(",", ":"), ensure_ascii=False).encode()
 
 
-class Texts:
+class JsonCache:
     """JSON texts by kind and uid. Each object has one entry, for the version that was read last."""
 
     def __init__(self, bytes_max: int = BYTES_MAX) -> None:
@@ -53,5 +53,5 @@ class Texts:
         )
 
 
-STORED = Texts()
+STORED = JsonCache()
 """The cache of this process."""

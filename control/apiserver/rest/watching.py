@@ -20,7 +20,7 @@ from control.apiserver.rest.answers import status_json
 from control.apiserver.rest.negotiation import JSON, Form
 from control.apiserver.rest.tables import partial, table
 from control.apiserver.rest.texts import STORED, dumps
-from control.apiserver.rest.websocket import ClientMessages, accept, offered
+from control.apiserver.rest.websocket import ClientMessages, accept, offered_protocols
 from knarr.offload import compute
 
 LIMIT_S_MIN, LIMIT_S_MAX = 1800.0, 3600.0
@@ -82,7 +82,7 @@ async def _stream_messages(
     request: web.Request, events: AsyncGenerator[Event, None], renderer: Renderer, timeout_s: float
 ) -> web.WebSocketResponse:
     """Like ``stream_events``, over a WebSocket. It ends when the client closes it, even if there are no events."""
-    socket = await accept(request, offered(request))
+    socket = await accept(request, offered_protocols(request))
 
     async def send(event: bytes) -> None:
         await socket.send_str(event.decode())

@@ -7,7 +7,7 @@ from contextlib import asynccontextmanager
 from aiohttp import WSMsgType, web
 
 from control.api import errors
-from control.tunnel import take_over, wants_upgrade
+from control.tunnel import hijack, wants_upgrade
 from knarr.streams import bearer
 from knarr.streams.websocket.connection import WebSocket
 from knarr.streams.websocket.opening import accept_headers
@@ -17,7 +17,7 @@ INPUT_MESSAGE_BYTES = 32 << 20
 """The longest message of an exec or attach, as in Kubernetes: some clients send a whole file as one."""
 
 
-def offered(request: web.Request) -> list[str]:
+def offered_protocols(request: web.Request) -> list[str]:
     """The protocols that a client offers, without the one that carries its token."""
     return bearer.split(request.headers.get("Sec-WebSocket-Protocol", ""))[0]
 
@@ -41,9 +41,9 @@ async def accept(request: web.Request, protocols: Iterable[str]) -> web.WebSocke
 @asynccontextmanager
 async def accept_lossless(request: web.Request, protocols: Iterable[str]) -> AsyncIterator[WebSocket]:
     """Like :func:`accept`, but a client's messages stay readable after it disconnects; aiohttp drops them. The
-    handler returns ``tunnel.Answered`` after the block."""
+    handler returns ``tunnel.HijackedResponse`` after the block."""
     protocol = _negotiate(request, protocols)
-    reader, writer = take_over(request)
+    reader, writer = hijack(request)
     headers = accept_headers(request.headers["Sec-WebSocket-Key"], protocol)
     lines = ["HTTP/1.1 101 Switching Protocols", *(f"{name}: {value}" for name, value in headers), "", ""]
     writer.write("\r\n".join(lines).encode())

@@ -15,15 +15,15 @@ from grpc.aio import ServicerContext as Call
 
 from control.answers.documents import json_text, list_of, to_yaml
 from control.answers.listing import list_all
-from control.answers.wording import FORCE_WARNING, deleted, named, refusal
+from control.answers.wording import FORCE_WARNING, format_api_error, format_deleted, format_name
 from control.api import errors
 from control.api.describers import parts
-from control.api.encode import neat, to_json
+from control.api.encode import to_json, without_managed_fields
 from control.api.kind import Kind
 from control.api.kinds import by_class
 from control.apiserver.objects.reading import select
 from control.apiserver.objects.registry import Registry
-from control.apiserver.rpc.handling import answering, streaming
+from control.apiserver.rpc.handling import stream_handler, unary_handler
 from control.apiserver.rpc.tables import kinds_named
 from knarr.offload import compute
 from protos.knarr import answers_pb2 as pb
@@ -33,30 +33,30 @@ if TYPE_CHECKING:
     from control.api.documents import Manifest
     from control.client import Client
 
-MOST = 200
+OBJECTS_MAX = 200
 """The maximum number of objects that the server formats, since other requests wait in the meantime."""
 
 KindsAndObjects = list[tuple[Kind, Any]]
 
 
-class Answers(ClusterServicer):
+class CommandServicer(ClusterServicer):
     """The RPCs of the service that run commands."""
 
     _registry: Registry
 
-    @answering
+    @unary_handler
     async def Documents(self, request: pb.DocumentsRequest, context: Call) -> pb.DocumentsResponse:
         """Read objects as text."""
         warnings = _Warnings()
-        limit = 0 if request.form == "name" else MOST
+        limit = 0 if request.form == "name" else OBJECTS_MAX
         objects, is_single = await _read(self._registry, _client(self, context, warnings), request, limit)
         text = await compute(_text, objects, request.form, request.with_owners, is_single)
         return pb.DocumentsResponse(text=text, warnings=warnings.all)
 
-    @answering
+    @unary_handler
     async def Describe(self, request: pb.DescribeRequest, context: Call) -> pb.DescribeResponse:
         """Describe objects, with events if there is only one."""
-        from control.answers.describing import description_of
+        from control.answers.describing import describe_object
 
         warnings = _Warnings()
         client = _client(self, context, warnings)
@@ -65,31 +65,31 @@ class Answers(ClusterServicer):
         token = parts.mark.set(response.mark)
         try:
             for kind, obj in objects:
-                response.descriptions.add(lines=await description_of(client, kind, obj, len(objects) == 1, compute))
+                response.descriptions.add(lines=await describe_object(client, kind, obj, len(objects) == 1, compute))
                 await asyncio.sleep(0)
         finally:
             parts.mark.reset(token)
         response.warnings.extend(warnings.all)
         return response
 
-    @streaming
+    @stream_handler
     async def Apply(self, request: pb.ApplyRequest, context: Call) -> AsyncGenerator[pb.Said, None]:
         """Create or update objects from manifests."""
         from control.answers.applying import CLIENT_SIDE_MANAGER, apply_one
 
         warnings = _Warnings()
         client = _client(self, context, warnings, CLIENT_SIDE_MANAGER)
-        for kind, manifest in await compute(_manifest, request):
+        for kind, manifest in await compute(_parse_manifests, request):
             try:
                 _, action = await apply_one(client, manifest, "none", compute)
             except errors.Unavailable:
                 raise
             except errors.ApiError as err:
-                yield pb.Said(err=f"{refusal(err)}\n", failed=True)
+                yield pb.Said(err=f"{format_api_error(err)}\n", failed=True)
             else:
-                yield pb.Said(out=f"{named(kind, manifest.obj.metadata.name)} {action}\n", err=warnings.new())
+                yield pb.Said(out=f"{format_name(kind, manifest.obj.metadata.name)} {action}\n", err=warnings.new())
 
-    @streaming
+    @stream_handler
     async def Remove(self, request: pb.RemoveRequest, context: Call) -> AsyncGenerator[pb.Said, None]:
         """Delete objects, and keep the stream open until they are gone."""
         warnings = _Warnings()
@@ -106,20 +106,20 @@ class Answers(ClusterServicer):
                 raise
             except errors.ApiError as err:
                 if not (request.ignore_not_found and isinstance(err, errors.NotFound)):
-                    yield pb.Said(err=f"{refusal(err)}\n", failed=True)
+                    yield pb.Said(err=f"{format_api_error(err)}\n", failed=True)
                 continue
             deleted_objects.append((kind, obj.metadata))
-            line = deleted(kind, name, request.force, request.names_only)
+            line = format_deleted(kind, name, request.force, request.names_only)
             yield pb.Said(out=f"{line}\n", err=warnings.new())
         if request.wait and not request.force:
             for kind, metadata in deleted_objects:
-                await _until_gone(self._registry, kind, metadata)
+                await _wait_for_deletion(self._registry, kind, metadata)
 
 
 class _LoopbackStub:
     """An in-process stub of the service, which makes its calls as the caller of ``context``."""
 
-    def __init__(self, service: Answers, context: Call) -> None:
+    def __init__(self, service: CommandServicer, context: Call) -> None:
         self._service, self._context = service, context
 
     def __getattr__(self, name: str) -> Any:
@@ -146,7 +146,7 @@ class _Warnings:
         return "".join(f"Warning: {text}\n" for text in self.all[start:])
 
 
-def _client(service: Answers, context: Call, warnings: _Warnings, field_manager: str = "") -> "Client":
+def _client(service: CommandServicer, context: Call, warnings: _Warnings, field_manager: str = "") -> "Client":
     """A client with the caller's permissions."""
     from control.client import Client
 
@@ -154,7 +154,7 @@ def _client(service: Answers, context: Call, warnings: _Warnings, field_manager:
 
 
 async def _read(
-    registry: Registry, client: "Client", request: pb.DocumentsRequest | pb.DescribeRequest, limit: int = MOST
+    registry: Registry, client: "Client", request: pb.DocumentsRequest | pb.DescribeRequest, limit: int = OBJECTS_MAX
 ) -> tuple[KindsAndObjects, bool]:
     """The requested objects, by kind, and whether the request names just one. Raises the ApiError of the first that
     cannot be read, and BadRequest if there are too many."""
@@ -182,8 +182,8 @@ async def _read(
 def _text(objects: KindsAndObjects, form: str, with_owners: bool, is_single: bool) -> str:
     """The objects in one of the forms of DocumentsRequest. Raises BadRequest for any other."""
     if form == "name":
-        return "".join(f"{named(kind, obj.metadata.name)}\n" for kind, obj in objects)
-    items = [to_json(obj) if with_owners else neat(obj) for _, obj in objects]
+        return "".join(f"{format_name(kind, obj.metadata.name)}\n" for kind, obj in objects)
+    items = [to_json(obj) if with_owners else without_managed_fields(obj) for _, obj in objects]
     document = items[0] if is_single else list_of(items)
     if form == "yaml":
         return to_yaml(document)
@@ -192,7 +192,7 @@ def _text(objects: KindsAndObjects, form: str, with_owners: bool, is_single: boo
     return json_text(document, 4) + "\n" if form == "json" else json_text(document)
 
 
-def _manifest(request: pb.ApplyRequest | pb.RemoveRequest) -> list[tuple[Kind, "Manifest"]]:
+def _parse_manifests(request: pb.ApplyRequest | pb.RemoveRequest) -> list[tuple[Kind, "Manifest"]]:
     """The objects in manifests, each in its namespace. Raises BadRequest, also for kinds that only ctl can handle."""
     from control.api.codec import DecodeError
     from control.api.documents import parse_manifests
@@ -201,14 +201,14 @@ def _manifest(request: pb.ApplyRequest | pb.RemoveRequest) -> list[tuple[Kind, "
         manifests = [manifest for text in request.manifests for manifest in parse_manifests(text)]
     except DecodeError as err:
         raise errors.BadRequest(str(err)) from err
-    pairs = [(_plain(by_class(manifest.obj)), manifest) for manifest in manifests]
+    pairs = [(_require_supported(by_class(manifest.obj)), manifest) for manifest in manifests]
     for kind, manifest in pairs:
         obj = manifest.obj
         own = obj.metadata.namespace
         if not kind.namespaced:
             obj.metadata.namespace = ""
         elif own and request.is_namespace_given and own != request.namespace:
-            raise errors.BadRequest(f"{named(kind, obj.metadata.name)} is in the namespace {own}")
+            raise errors.BadRequest(f"{format_name(kind, obj.metadata.name)} is in the namespace {own}")
         elif not own:
             obj.metadata.namespace = request.namespace
     if not pairs:
@@ -216,7 +216,7 @@ def _manifest(request: pb.ApplyRequest | pb.RemoveRequest) -> list[tuple[Kind, "
     return pairs
 
 
-def _plain(kind: Kind | None) -> Kind:
+def _require_supported(kind: Kind | None) -> Kind:
     """Return the kind. Raises BadRequest if ctl has to do more for it than API calls."""
     if kind is None or kind.native in ("CustomResourceDefinition", "Node"):
         raise errors.BadRequest(f"ctl must do this itself for objects of kind {kind.kind if kind else 'unknown'}")
@@ -229,13 +229,13 @@ async def _targets(registry: Registry, client: "Client", request: pb.RemoveReque
     if request.manifests:
         if has_selectors:  # an older ctl sends them; after this error it does the command itself
             raise errors.BadRequest("selectors cannot be combined with manifests")
-        manifests = await compute(_manifest, request)
+        manifests = await compute(_parse_manifests, request)
         return [(kind, manifest.obj.metadata.namespace, manifest.obj.metadata.name) for kind, manifest in manifests]
     targets: dict[tuple[Kind, str, str], None] = {}
     for resource in request.wanted:
         if has_selectors == bool(resource.names):
             raise errors.BadRequest("specify either names or selectors")
-        for kind in map(_plain, kinds_named(registry, resource.type)):
+        for kind in map(_require_supported, kinds_named(registry, resource.type)):
             namespace = request.namespace if kind.namespaced else ""
             selected = [(kind, namespace, name) for name in resource.names]
             if has_selectors:
@@ -245,7 +245,7 @@ async def _targets(registry: Registry, client: "Client", request: pb.RemoveReque
     return list(targets)
 
 
-async def _until_gone(registry: Registry, kind: Kind, metadata: Any) -> None:
+async def _wait_for_deletion(registry: Registry, kind: Kind, metadata: Any) -> None:
     """Return when the object no longer exists, even if a new one has its name."""
     selection = select(kind, metadata.namespace, "", f"metadata.name={metadata.name}")
     while True:

@@ -10,7 +10,7 @@ import grpc
 from google.protobuf.message import Message
 
 from control.api import errors
-from control.apiserver.objects.refusals import considered, considered_stream
+from control.apiserver.objects.refusals import run_handler, run_stream_handler
 from control.apiserver.requests.audit import Auditor, Entry
 from control.apiserver.rpc.wire import abort
 from control.apiserver.store.journal import trace_id, trace_of
@@ -21,14 +21,14 @@ WRITES = frozenset(("Create", "Update", "Patch", "Delete", "DeleteCollection", "
 Handler = Callable[[Any, Any, grpc.aio.ServicerContext], Awaitable[Any]]
 
 
-def answering(handler: Handler) -> Handler:
+def unary_handler(handler: Handler) -> Handler:
     """Turn the ApiErrors of a unary handler into gRPC errors. The server logs anything else and returns UNKNOWN."""
 
     async def within(self: Any, request: Any, context: grpc.aio.ServicerContext) -> Any:
         with _audit(self, context, handler.__name__) as entry:
             if handler.__name__ in WRITES:
                 await self._registry.turns.take(f"{handler.__name__} {entry.agent}")
-            return await considered(self._registry, lambda: handler(self, request, context))
+            return await run_handler(self._registry, lambda: handler(self, request, context))
 
     @functools.wraps(handler)
     async def wrapper(self: Any, request: Any, context: grpc.aio.ServicerContext) -> Any:
@@ -41,7 +41,7 @@ def answering(handler: Handler) -> Handler:
     return wrapper
 
 
-def streaming(handler: Callable[[Any, Any, grpc.aio.ServicerContext], AsyncGenerator[Any, None]]) -> Any:
+def stream_handler(handler: Callable[[Any, Any, grpc.aio.ServicerContext], AsyncGenerator[Any, None]]) -> Any:
     """Like ``unary_handler``, for a handler that streams."""
 
     @functools.wraps(handler)
@@ -50,7 +50,7 @@ def streaming(handler: Callable[[Any, Any, grpc.aio.ServicerContext], AsyncGener
             with _audit(self, context, handler.__name__):
                 work = handler(self, request, context)
                 if isinstance(request, Message):  # a stream of requests cannot be read twice
-                    work = considered_stream(self._registry, lambda: handler(self, request, context))
+                    work = run_stream_handler(self._registry, lambda: handler(self, request, context))
                 async with aclosing(work) as messages:
                     async for message in messages:
                         yield message

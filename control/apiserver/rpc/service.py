@@ -20,9 +20,9 @@ from control.api.kind import Kind
 from control.api.kinds import UnknownKind, by_name
 from control.api.scalars import JSON
 from control.api.warnings import deprecations
-from control.apiserver.admission.remarks import collecting
-from control.apiserver.auth.authorization import Attributes, authorize, impersonated
-from control.apiserver.auth.revoked import admitted
+from control.apiserver.admission.remarks import collect_warnings
+from control.apiserver.auth.authorization import Attributes, authorize, resolve_impersonation
+from control.apiserver.auth.revoked import require_not_revoked
 from control.apiserver.explaining import insight
 from control.apiserver.nodes.relay import NodeRelay
 from control.apiserver.objects import accounts, pods
@@ -31,12 +31,12 @@ from control.apiserver.objects.reading import Event, Listing, select
 from control.apiserver.objects.registry import DeleteOptions, Registry
 from control.apiserver.objects.workload_images import wait_for_change, workload_images
 from control.apiserver.rpc import tables
-from control.apiserver.rpc.answers import Answers
-from control.apiserver.rpc.handling import answering, streaming
+from control.apiserver.rpc.answers import CommandServicer
+from control.apiserver.rpc.handling import stream_handler, unary_handler
 from control.apiserver.store.cache import pack
 from control.apiserver.store.feed import DEFINITIONS
 from control.apiserver.store.identity import User, user_of
-from control.apiserver.ui.serving import Page
+from control.apiserver.ui.serving import WebUI
 from control.client.http.resources import resources_in
 from knarr.offload import compute
 from knarr.process import boot_id
@@ -75,13 +75,13 @@ EVENT_TYPES: dict[str, Any] = {
 }
 
 
-class Cluster(Answers):
+class Cluster(CommandServicer):
     """Implements protos/knarr/cluster.proto, which is the contract."""
 
-    def __init__(self, registry: Registry, relay: NodeRelay, page: Page | None = None) -> None:
+    def __init__(self, registry: Registry, relay: NodeRelay, page: WebUI | None = None) -> None:
         self._registry, self._relay, self._page = registry, relay, page
 
-    @answering
+    @unary_handler
     async def Get(self, request: pb.GetRequest, context: grpc.aio.ServicerContext) -> pb.Object:
         """Read an object or its Scale."""
         kind = self._kind(request.type)
@@ -92,7 +92,7 @@ class Cluster(Answers):
             raise errors.MethodNotAllowed(f"{kind.resource}/{request.subresource} cannot be read with Get")
         return _object(await self._registry.get(kind, request.namespace, request.name), deprecations(kind))
 
-    @answering
+    @unary_handler
     async def List(self, request: pb.ListRequest, context: grpc.aio.ServicerContext) -> pb.ListResponse:
         """List the objects of a kind."""
         kind = self._kind(request.type)
@@ -104,21 +104,21 @@ class Cluster(Answers):
         page = await self._registry.list(selection, request.limit, request.continue_token, *version)
         return await compute(_listing, page, kind)
 
-    @answering
+    @unary_handler
     async def Tables(self, request: TablesRequest, context: grpc.aio.ServicerContext) -> TablesResponse:
         """Read objects of several kinds as tables."""
         return await tables.tables(self._registry, self._caller(context), request)
 
-    @streaming
+    @stream_handler
     async def WatchTables(
         self, request: TablesRequest, context: grpc.aio.ServicerContext
     ) -> AsyncGenerator[Table, None]:
         """Stream the objects of a kind, and their changes, as tables."""
-        async with aclosing(tables.watched(self._registry, self._caller(context), request)) as updates:
+        async with aclosing(tables.watch_tables(self._registry, self._caller(context), request)) as updates:
             async for table in updates:
                 yield table
 
-    @streaming
+    @stream_handler
     async def Watch(
         self, request: pb.WatchRequest, context: grpc.aio.ServicerContext
     ) -> AsyncGenerator[pb.WatchEvent, None]:
@@ -137,16 +137,16 @@ class Cluster(Answers):
         except TimeoutError:
             return
 
-    @answering
+    @unary_handler
     async def Create(self, request: pb.CreateRequest, context: grpc.aio.ServicerContext) -> pb.Object:
         """Create an object."""
         obj, kind = self._unpack(request.object)
         namespace = request.namespace or obj.metadata.namespace
         user = _as_writer(self._authorize(context, "create", kind, namespace), request, context)
-        with collecting(kind) as warnings:
+        with collect_warnings(kind) as warnings:
             return _object(await self._registry.create(obj, request.namespace, user, request.dry_run), warnings)
 
-    @answering
+    @unary_handler
     async def Update(self, request: pb.UpdateRequest, context: grpc.aio.ServicerContext) -> pb.Object:
         """Replace an object, its status or its scale."""
         if request.subresource == "scale":
@@ -155,7 +155,7 @@ class Cluster(Answers):
         name, namespace = obj.metadata.name, obj.metadata.namespace
         user = self._authorize(context, "update", kind, namespace, name, request.subresource)
         user = _as_writer(user, request, context)
-        with collecting(kind) as warnings:
+        with collect_warnings(kind) as warnings:
             # Over gRPC, a status update writes nothing else. Over HTTP, Kubernetes' rule applies.
             changed = await self._registry.update(
                 obj, request.subresource, user, request.dry_run, only_status=request.subresource == "status"
@@ -170,7 +170,7 @@ class Cluster(Answers):
         user = _as_writer(user, request, context)
         return _object(await self._registry.update_scale(kind, scale, user, request.dry_run), deprecations(kind))
 
-    @answering
+    @unary_handler
     async def Patch(self, request: pb.PatchRequest, context: grpc.aio.ServicerContext) -> pb.Object:
         """Change part of an object."""
         kind = self._kind(request.type)
@@ -184,13 +184,13 @@ class Cluster(Answers):
             raise errors.BadRequest(f"the patch is not JSON: {err}") from err
         target = kind, request.namespace, request.name
         write_args = request.subresource, _as_writer(user, request, context), request.dry_run
-        with collecting(kind) as warnings:
+        with collect_warnings(kind) as warnings:
             if patch_type == "apply":
                 require_manager(request.field_manager)
                 return _object((await self._registry.apply(*target, body, *write_args, request.force))[0], warnings)
             return _object(await self._registry.patch(*target, patch_type, body, *write_args), warnings)
 
-    @answering
+    @unary_handler
     async def Delete(self, request: pb.DeleteRequest, context: grpc.aio.ServicerContext) -> pb.DeleteResponse:
         """Delete an object, or mark it for deletion."""
         kind = self._kind(request.type)
@@ -199,7 +199,7 @@ class Cluster(Answers):
         obj, gone = await self._registry.delete(kind, request.namespace, request.name, options, user)
         return pb.DeleteResponse(object=pack(obj), gone=gone, warnings=deprecations(kind))
 
-    @answering
+    @unary_handler
     async def DeleteCollection(
         self, request: pb.DeleteCollectionRequest, context: grpc.aio.ServicerContext
     ) -> pb.ListResponse:
@@ -209,21 +209,21 @@ class Cluster(Answers):
         selection = await compute(select, kind, request.namespace, request.label_selector, request.field_selector)
         return _listing(await self._registry.delete_collection(selection, _options(request.options), user), kind)
 
-    @answering
+    @unary_handler
     async def Bind(self, request: pb.BindRequest, context: grpc.aio.ServicerContext) -> pb.BindResponse:
         """Assign a pod to a node."""
         user = self._authorize(context, "create", PODS, request.namespace, request.pod, "binding")
         target = (request.namespace, request.pod, request.node, request.uid)
         return pb.BindResponse(has_event=await pods.bind(self._registry, *target, user, request.with_event))
 
-    @answering
+    @unary_handler
     async def Evict(self, request: pb.EvictRequest, context: grpc.aio.ServicerContext) -> pb.EvictResponse:
         """Delete a pod if its disruption budget allows it."""
         user = self._authorize(context, "create", PODS, request.namespace, request.pod, "eviction")
         await pods.evict(self._registry, request.namespace, request.pod, _options(request.options), user)
         return pb.EvictResponse()
 
-    @answering
+    @unary_handler
     async def CreateToken(self, request: pb.CreateTokenRequest, context: grpc.aio.ServicerContext) -> pb.Object:
         """Create a token for a service account."""
         token_request, (namespace, name) = TokenRequest(), (request.namespace, request.service_account)
@@ -232,7 +232,7 @@ class Cluster(Answers):
         user = self._authorize(context, "create", accounts.ACCOUNTS, namespace, name, "token")
         return _object(await accounts.create_token(self._registry, namespace, name, token_request, user))
 
-    @streaming
+    @stream_handler
     async def Log(
         self, request: stream.LogRequest, context: grpc.aio.ServicerContext
     ) -> AsyncGenerator[stream.LogChunk, None]:
@@ -243,7 +243,7 @@ class Cluster(Answers):
             yield chunk
 
     @keeps_requests
-    @streaming
+    @stream_handler
     async def Exec(
         self, request_iterator: AsyncIterator[stream.ExecRequest], context: grpc.aio.ServicerContext
     ) -> AsyncGenerator[stream.StreamResponse, None]:
@@ -257,7 +257,7 @@ class Cluster(Answers):
                 yield message
 
     @keeps_requests
-    @streaming
+    @stream_handler
     async def Attach(
         self, request_iterator: AsyncIterator[stream.AttachRequest], context: grpc.aio.ServicerContext
     ) -> AsyncGenerator[stream.StreamResponse, None]:
@@ -270,7 +270,7 @@ class Cluster(Answers):
             async for message in messages:
                 yield message
 
-    @streaming
+    @stream_handler
     async def PortForward(
         self, request_iterator: AsyncIterator[stream.PortForwardRequest], context: grpc.aio.ServicerContext
     ) -> AsyncGenerator[stream.PortForwardResponse, None]:
@@ -283,43 +283,43 @@ class Cluster(Answers):
         async for message in self._relay.port_forward(first, request_iterator):
             yield message
 
-    @answering
+    @unary_handler
     async def Moment(self, request: insight_pb.MomentRequest, context: grpc.aio.ServicerContext) -> insight_pb.Moment:
         """The store's revision at a point in time."""
         return await insight.moment(self._registry, self._caller(context), request)
 
-    @answering
+    @unary_handler
     async def History(
         self, request: insight_pb.HistoryRequest, context: grpc.aio.ServicerContext
     ) -> insight_pb.HistoryResponse:
         """The versions of one object."""
         return await insight.versions(self._registry, self._caller(context), request)
 
-    @answering
+    @unary_handler
     async def Changes(
         self, request: insight_pb.ChangesRequest, context: grpc.aio.ServicerContext
     ) -> insight_pb.ChangesResponse:
         """The most recent writes of all objects."""
         return await insight.writes(self._registry, self._caller(context), request)
 
-    @answering
+    @unary_handler
     async def Why(self, request: insight_pb.WhyRequest, context: grpc.aio.ServicerContext) -> insight_pb.WhyResponse:
         """Explain the state of an object, or why a user may not do something."""
         return await insight.why(self._registry, self._caller(context), request)
 
-    @answering
+    @unary_handler
     async def Tree(self, request: insight_pb.TreeRequest, context: grpc.aio.ServicerContext) -> insight_pb.TreeResponse:
         """The objects that an object owns or leads to."""
         return await insight.tree(self._registry, self._caller(context), request)
 
-    @answering
+    @unary_handler
     async def Trace(
         self, request: insight_pb.TraceRequest, context: grpc.aio.ServicerContext
     ) -> insight_pb.TraceResponse:
         """The spans of all services for a pod, as a timeline."""
         return await insight.trace(self._registry, self._caller(context), request)
 
-    @answering
+    @unary_handler
     async def Resources(self, request: pb.ResourcesRequest, context: grpc.aio.ServicerContext) -> pb.ResourcesResponse:
         """List the served kinds, and those of other API servers."""
         self._authenticate(context)
@@ -329,7 +329,7 @@ class Cluster(Answers):
             resources += [resource for resource in resources_in(others) if not resource.message]
         return pb.ResourcesResponse(resources=resources)
 
-    @answering
+    @unary_handler
     async def Definitions(
         self, request: pb.DefinitionsRequest, context: grpc.aio.ServicerContext
     ) -> pb.DefinitionsResponse:
@@ -345,7 +345,7 @@ class Cluster(Answers):
         ]
         return pb.DefinitionsResponse(definitions=[pack(definition) for definition in bare])
 
-    @answering
+    @unary_handler
     async def ReadElsewhere(
         self, request: pb.ReadElsewhereRequest, context: grpc.aio.ServicerContext
     ) -> pb.ReadElsewhereResponse:
@@ -355,13 +355,13 @@ class Cluster(Answers):
             raise errors.NotFound("this apiserver cannot reach extension API servers: set --rest-listen")
         return pb.ReadElsewhereResponse(body=await self._registry.elsewhere.read(request.path, user))
 
-    @answering
+    @unary_handler
     async def Version(self, request: pb.VersionRequest, context: grpc.aio.ServicerContext) -> pb.VersionResponse:
         """The versions of knarr and of the Kubernetes API."""
         self._authenticate(context)
         return pb.VersionResponse(version=VERSION, kubernetes=KUBERNETES)
 
-    @answering
+    @unary_handler
     async def OpenPage(self, request: pb.OpenPageRequest, context: grpc.aio.ServicerContext) -> pb.OpenPageResponse:
         """Start the web UI if it is not running yet, and return a sign-in secret for the caller's browser."""
         user = self._caller(context)
@@ -370,7 +370,7 @@ class Cluster(Answers):
         address, secret = await self._page.invite(user, request.owner if request.HasField("owner") else None)
         return pb.OpenPageResponse(address=address, secret=secret, machine=gethostname(), boot_id=boot_id())
 
-    @answering
+    @unary_handler
     async def WorkloadImages(
         self, request: pb.WorkloadImagesRequest, context: grpc.aio.ServicerContext
     ) -> pb.WorkloadImagesResponse:
@@ -386,11 +386,13 @@ class Cluster(Answers):
 
     def _caller(self, context: grpc.aio.ServicerContext) -> User:
         """The caller, or the user whom they impersonate. Raises Unauthorized, Forbidden."""
-        return impersonated(self._authenticate(context), context.invocation_metadata() or (), self._registry.feed)
+        return resolve_impersonation(
+            self._authenticate(context), context.invocation_metadata() or (), self._registry.feed
+        )
 
     def _authenticate(self, context: grpc.aio.ServicerContext) -> User:
         """The user of the caller's certificate. Raises Unauthorized."""
-        return admitted(user_of(context.auth_context()), self._registry.feed)
+        return require_not_revoked(user_of(context.auth_context()), self._registry.feed)
 
     def _authorize(
         self,

@@ -9,7 +9,7 @@ If the store is an external etcd cluster, the response has no member ID.
 import grpc
 
 from control.api import errors
-from control.apiserver.auth.revoked import admitted
+from control.apiserver.auth.revoked import require_not_revoked
 from control.apiserver.objects.reading import Reader
 from control.apiserver.rpc.wire import abort
 from control.apiserver.store.identity import user_of
@@ -28,7 +28,7 @@ class StoreStatus(MaintenanceServicer):
     async def Status(self, request: pb.StatusRequest, context: grpc.aio.ServicerContext) -> pb.StatusResponse:
         """The member's status, even while the store has no leader."""
         try:
-            admitted(user_of(context.auth_context()), self._registry.feed)
+            require_not_revoked(user_of(context.auth_context()), self._registry.feed)
             status = await self._registry.store_status()
             if self._is_external:
                 status.header.member_id = 0

@@ -49,7 +49,7 @@ def _columns(kind: Kind, request: pb.TablesRequest, has_others: bool = False) ->
     )
 
 
-async def watched(registry: Registry, user: User, request: pb.TablesRequest) -> AsyncGenerator[pb.Table, None]:
+async def watch_tables(registry: Registry, user: User, request: pb.TablesRequest) -> AsyncGenerator[pb.Table, None]:
     """The objects of one kind as a table, and then each change. Never ends by itself.
 
     Raises BadRequest for more than one kind or name, and the ApiError of what cannot be read.

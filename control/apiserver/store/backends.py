@@ -15,7 +15,7 @@ SERVICES, SLICES = by_name("services"), by_name("endpointslices")
 SERVICE_LABEL = "kubernetes.io/service-name"
 
 
-class Elsewhere(Protocol):
+class ExtensionServers(Protocol):
     """The extension API servers behind API services."""
 
     def empty(self, namespace: str) -> AsyncIterator[tuple[str, list[dict[str, Any]]]]:

@@ -26,8 +26,8 @@ from protos.k8s.core_v1_pb2 import Pod
 RING = 2048
 """The minimum number of changes of a kind that are kept for watchers to catch up; one per object if that is more. A
 watcher therefore has to relist only if that costs less than the changes that it has missed."""
-PIECE = 64
-FEW, KEPT_S = 256, 300.0
+BATCH = 64
+MIN_KEPT, KEPT_S = 256, 300.0
 """Changes beyond the first MIN_KEPT are kept only for this many seconds, because leases change all the time."""
 
 Measure = Callable[[Any], Iterable[tuple[Any, int]]]
@@ -67,7 +67,7 @@ def pack(obj: Any) -> AnyMessage:
     return AnyMessage(type_url=f"type.googleapis.com/{obj.DESCRIPTOR.full_name}", value=obj.SerializeToString())
 
 
-class Bell(asyncio.Event):
+class TopicEvent(asyncio.Event):
     """Wakes the watchers of one pod, or of the pods of one node, so that a kubelet need not check every other pod."""
 
     def __init__(self) -> None:
@@ -98,7 +98,7 @@ class Cache:
         # Sequence numbers of the oldest change kept and of the next to come.
         self._first = self._next = 0
         self._wake = asyncio.Event()
-        self._bells: dict[str, Bell] = {}
+        self._bells: dict[str, TopicEvent] = {}
         self._announced = 0
         """The next change that has not been announced to the watchers of topics."""
         self._tallies: dict[str, dict[Measure, Counter[Any]]] = {}
@@ -151,7 +151,7 @@ class Cache:
 
     def _append(self, change: Change) -> None:
         while len(self._ring) >= max(self._size, len(self._objects)) or (
-            len(self._ring) > FEW and change.at - self._ring[self._first].at > KEPT_S
+            len(self._ring) > MIN_KEPT and change.at - self._ring[self._first].at > KEPT_S
         ):
             self.floor = self._ring.pop(self._first).revision
             self._first += 1
@@ -183,7 +183,7 @@ class Cache:
 
     async def wait_for_topic(self, topic: str, timeout_s: float) -> int:
         """Wait for a change that a watcher of ``topic`` must see. Returns the sequence number to resume from."""
-        event = self._bells.setdefault(topic, Bell())
+        event = self._bells.setdefault(topic, TopicEvent())
         event.waiting += 1
         try:
             with suppress(TimeoutError):
@@ -215,7 +215,7 @@ class Cache:
         The cache may change in the meantime: the keys are read in batches, each of which begins after the last key.
         """
         start = max(prefix, start)
-        while keys := self._keys[(at := bisect.bisect_left(self._keys, start)) : at + PIECE]:
+        while keys := self._keys[(at := bisect.bisect_left(self._keys, start)) : at + BATCH]:
             for key in keys:
                 if not key.startswith(prefix):
                     return

@@ -41,7 +41,7 @@ async def run_compaction(
                 is_full = (await etcd.status()).dbSizeInUse > kept.bytes_max
                 revision = min(revision, journal.horizon(kept.history_s, is_full))
             compacted = revision
-            version, revision = await _turn(etcd, version, revision)
+            version, revision = await _compact_once(etcd, version, revision)
             if journal is not None and compacted:
                 await journal.forget(compacted)
         except etcd_errors.EtcdError as err:
@@ -49,7 +49,7 @@ async def run_compaction(
         await asyncio.sleep(interval_s)
 
 
-async def _turn(etcd: Client, version: int, revision: int) -> tuple[int, int]:
+async def _compact_once(etcd: Client, version: int, revision: int) -> tuple[int, int]:
     """Compact at the last round's ``revision`` if the key still has ``version``. Returns the new values of both."""
     response = await etcd.txn(
         [compare_version(KEY, "=", version)], [op_put(KEY, str(revision).encode())], [op_range(KEY)]

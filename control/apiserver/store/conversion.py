@@ -13,13 +13,13 @@ from google.protobuf.message import Message
 
 from control.api import errors
 from control.api.codec import DecodeError, from_json
-from control.api.custom.conversion import converted, document, question, version_of
-from control.api.custom.settling import settle
+from control.api.custom.conversion import build_review, document, parse_response, version_of
+from control.api.custom.settling import normalize
 from control.api.kind import Kind
 from control.apiserver.store.basis import NOTHING, Basis
-from control.apiserver.store.sealing import Sealer
+from control.apiserver.store.sealing import Encryptor
 from control.apiserver.store.storage import Changed, KeyPage, Past, Storage, Stored
-from control.apiserver.store.webhookline import Line
+from control.apiserver.store.webhookline import WebhookClient
 from knarr.offload import compute
 from raftstore.client import Client
 
@@ -34,7 +34,7 @@ def has_webhook(kind: Kind) -> bool:
 class ConvertingStorage(Storage):
     """The store, with all objects in the version that the caller names."""
 
-    def __init__(self, etcd: Client, sealer: Sealer, client: Line) -> None:
+    def __init__(self, etcd: Client, sealer: Encryptor, client: WebhookClient) -> None:
         super().__init__(etcd, sealer)
         self._webhook_client = client
 
@@ -105,7 +105,7 @@ class ConvertingStorage(Storage):
         return stored
 
 
-async def convert(client: Line, kind: Kind, objs: Sequence[Any]) -> list[Any]:
+async def convert(client: WebhookClient, kind: Kind, objs: Sequence[Any]) -> list[Any]:
     """The objects in the version of ``kind``. Calls the webhook once for all that are in other versions."""
     others = [await compute(document, kind, obj) for obj in objs if not isinstance(obj, kind.message)]
     results = iter(await _call_webhook(client, kind, others, kind.api_version) if others else ())
@@ -113,14 +113,14 @@ async def convert(client: Line, kind: Kind, objs: Sequence[Any]) -> list[Any]:
 
 
 async def _call_webhook(
-    client: Line, kind: Kind, objects: list[dict[str, Any]], api_version: str
+    client: WebhookClient, kind: Kind, objects: list[dict[str, Any]], api_version: str
 ) -> list[dict[str, Any]]:
     """The objects in another version. Raises InternalError."""
     assert kind.custom is not None
     webhook = kind.custom.conversion
-    review = question(webhook.conversionReviewVersions, api_version, str(uuid.uuid4()), objects)
+    review = build_review(webhook.conversionReviewVersions, api_version, str(uuid.uuid4()), objects)
     try:
-        return converted(review, await client.send(webhook.clientConfig, TIMEOUT_S, review))
+        return parse_response(review, await client.send(webhook.clientConfig, TIMEOUT_S, review))
     except (OSError, ValueError, errors.ApiError) as err:
         cause = err.message if isinstance(err, errors.ApiError) else str(err) or type(err).__name__
         source = f"{objects[0]['apiVersion']}, Kind={kind.kind}"
@@ -132,5 +132,5 @@ def _read(kind: Kind, data: dict[str, Any]) -> Any:
         obj = from_json(data, kind.message, unknown=[], kind=kind)
     except DecodeError as err:
         raise errors.InternalError(f"the conversion webhook returned an invalid {kind.kind}: {err}") from err
-    settle(kind, obj)
+    normalize(kind, obj)
     return obj

@@ -20,8 +20,8 @@ from control.api.kind import Kind
 from control.api.kinds import KINDS, Kinds, by_name
 from control.apiserver.store.cache import Cache
 from control.apiserver.store.nodegraph import PODS, NodeGraph
-from control.apiserver.store.sealing import Sealer
-from control.apiserver.store.storage import PAGE, ROOT, UNSEALED, Stored, decode
+from control.apiserver.store.sealing import Encryptor
+from control.apiserver.store.storage import NO_ENCRYPTION, PAGE, ROOT, Stored, decode
 from knarr.offload import compute
 from protos.etcd import kv_pb2, rpc_pb2
 from raftstore.client import Client, prefix_end
@@ -44,7 +44,7 @@ class Feed:
     definition on.
     """
 
-    def __init__(self, etcd: Client, sealer: Sealer = UNSEALED) -> None:
+    def __init__(self, etcd: Client, sealer: Encryptor = NO_ENCRYPTION) -> None:
         self._etcd, self._sealer, self.kinds = etcd, sealer, Kinds()
         self._caches = {kind: Cache() for kind in KINDS}
         self.nodes = NodeGraph(self._caches[PODS])
@@ -247,7 +247,7 @@ class Feed:
         self._waiters = waiting
 
 
-def _try_decode(kind: Kind, kv: kv_pb2.KeyValue, sealer: Sealer) -> Stored | None:
+def _try_decode(kind: Kind, kv: kv_pb2.KeyValue, sealer: Encryptor) -> Stored | None:
     """Decode a key-value pair. An undecodable value is logged and yields None, so that the rest is still served."""
     try:
         return decode(kind, kv, sealer)

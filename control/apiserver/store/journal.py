@@ -37,7 +37,7 @@ FLUSH_S = 2.0
 MARK_S = 60.0
 """How often the time is stored if there are only unrecorded writes, such as those of leases, in seconds."""
 
-LAST_S = 1.0
+FINAL_FLUSH_S = 1.0
 """Timeout for the last flush at shutdown, in seconds."""
 
 OVERLAP = 2000
@@ -45,11 +45,11 @@ OVERLAP = 2000
 
 BATCH = 1000
 """How many writes are stored with one key. The size of a value is limited."""
-WORD_MAX = 128
+NAME_MAX = 128
 """How many characters of a user's or program's name are recorded."""
 
 PAGE = 2000
-QUIET = ("Lease", "Event")
+UNRECORDED_KINDS = ("Lease", "Event")
 """Kinds whose writes are not recorded. They are the majority of all writes, and their authors are of no interest."""
 
 
@@ -90,7 +90,7 @@ trace_id: ContextVar[str] = ContextVar("trace_id", default="")
 _author: ContextVar[Author | None] = ContextVar("author", default=None)
 
 
-def signed(user: User, part: str = "") -> None:
+def set_author(user: User, part: str = "") -> None:
     """Set the author of the following writes in this task, and the part of the object that they change."""
     _author.set(Author(user, part, time.monotonic()))
 
@@ -140,12 +140,12 @@ class Journal:
 
     def note(self, kind: Kind, key: str, revision: int, verb: str, commit_s: float) -> None:
         """Record a write that the store has confirmed."""
-        if kind.native in QUIET:
+        if kind.native in UNRECORDED_KINDS:
             return
         author = _author.get() or Author()
         request_s = time.monotonic() - author.began if author.began else commit_s
         verb = f"{verb} {author.part}" if author.part and verb == "update" else verb
-        identity = (author.user.name[:WORD_MAX], author.user.program[:WORD_MAX], trace_id.get())
+        identity = (author.user.name[:NAME_MAX], author.user.program[:NAME_MAX], trace_id.get())
         times = (round(request_s, 6), round(commit_s, 6))
         self._pending.append(Entry(revision, round(self._clock.now(), 6), key, verb, *identity, *times))
         self._has_pending.set()
@@ -170,7 +170,7 @@ class Journal:
                 await asyncio.sleep(FLUSH_S)
         finally:
             with suppress(TimeoutError):
-                async with asyncio.timeout(LAST_S):
+                async with asyncio.timeout(FINAL_FLUSH_S):
                     await self.flush()
 
     async def load(self) -> None:

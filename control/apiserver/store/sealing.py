@@ -42,7 +42,7 @@ class Key:
 PLAIN = Key(b"", lambda data, _: data, lambda data, _: data)
 
 
-class Sealer:
+class Encryptor:
     """Encrypts and decrypts stored values. ``rules``: a resource, such as ``secrets`` or ``*.apps``, and its keys."""
 
     def __init__(self, rules: Sequence[tuple[str, Sequence[Key]]] = ()) -> None:
@@ -75,7 +75,7 @@ class Sealer:
         return next((keys[0] for resource, keys in self._rules if resource in names), PLAIN)
 
 
-def read_sealer(path: Path) -> Sealer:
+def read_encryptor(path: Path) -> Encryptor:
     """The sealer that an EncryptionConfiguration describes. Raises ConfigError, OSError."""
     try:
         [config] = yaml_documents(path.read_text())
@@ -88,21 +88,21 @@ def read_sealer(path: Path) -> Sealer:
     except (ValueError, KeyError, TypeError) as err:
         cause = f"{err} is missing" if isinstance(err, KeyError) else str(err)
         raise ConfigError(f"{path} does not configure encryption: {cause}") from err
-    return Sealer(rules)
+    return Encryptor(rules)
 
 
 def _keys(provider: Mapping[str, Any]) -> list[Key]:
     [(name, settings)] = provider.items()
     if name == "identity":
         return [PLAIN]
-    if name not in MAKERS:
-        raise ValueError(f"the provider {name} is not supported: use {', '.join(MAKERS)} or identity")
+    if name not in PROVIDERS:
+        raise ValueError(f"the provider {name} is not supported: use {', '.join(PROVIDERS)} or identity")
     keys = []
     for entry in settings["keys"]:
         secret = b64decode(entry["secret"], validate=True)
         if len(secret) not in KEY_BYTES:
             raise ValueError(f"the secret of key {entry['name']} has {len(secret)} bytes instead of 16, 24 or 32")
-        keys.append(Key(f"k8s:enc:{name}:v1:{entry['name']}:".encode(), *MAKERS[name](secret)))
+        keys.append(Key(f"k8s:enc:{name}:v1:{entry['name']}:".encode(), *PROVIDERS[name](secret)))
     return keys
 
 
@@ -132,4 +132,4 @@ def _cbc(secret: bytes) -> Pair:
     return seal, unseal
 
 
-MAKERS: dict[str, Callable[[bytes], Pair]] = {"aescbc": _cbc, "aesgcm": _gcm}
+PROVIDERS: dict[str, Callable[[bytes], Pair]] = {"aescbc": _cbc, "aesgcm": _gcm}

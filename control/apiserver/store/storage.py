@@ -12,13 +12,13 @@ from typing import Any, NamedTuple
 from google.protobuf.message import Message
 
 from control.api.codec import MAGIC, DecodeError, from_envelope, from_json, parse_json, to_envelope, to_json
-from control.api.custom.settling import settle
+from control.api.custom.settling import normalize
 from control.api.errors import BadRequest, Expired, InternalError, Timeout, TooLarge, Unavailable
 from control.api.kind import Kind
 from control.api.scalars import canonical
 from control.apiserver.store.basis import NOTHING, Basis, Companion, Outdated
 from control.apiserver.store.journal import Journal
-from control.apiserver.store.sealing import Sealer
+from control.apiserver.store.sealing import Encryptor
 from knarr.offload import compute
 from protos.etcd.kv_pb2 import KeyValue
 from protos.etcd.rpc_pb2 import StatusResponse
@@ -30,7 +30,7 @@ COMPACTION_KEY = b"/registry/.compact"
 """Below the watched prefix, so that each write advances the revision of the watch caches."""
 TABLES = "/registry/.tables/"
 """Where the last writes of tables are recorded (see ``basis.py``). The keys have no value; only revisions matter."""
-UNSEALED = Sealer()
+NO_ENCRYPTION = Encryptor()
 PAGE = 500
 """Keys per read of a long range."""
 STATUS_S = 1.0
@@ -86,7 +86,7 @@ def prefix_of(kind: Kind, namespace: str = "") -> str:
     return kind.registry_prefix + (f"{namespace}/" if namespace and kind.namespaced else "")
 
 
-def decode(kind: Kind, kv: KeyValue, sealer: Sealer = UNSEALED) -> Stored:
+def decode(kind: Kind, kv: KeyValue, sealer: Encryptor = NO_ENCRYPTION) -> Stored:
     """The object of a key-value pair. Raises codec.DecodeError for bytes that are not an object."""
     key = kv.key.decode()
     value, is_stale = sealer.open(kind, key, kv.value)
@@ -110,7 +110,7 @@ def _from_json(kind: Kind, value: bytes) -> Any:
         data["apiVersion"] = kind.api_version
     obj = from_json(data, kind.message, unknown=[], kind=kind)
     with suppress(TooLarge):  # a later schema has such defaults: the object must stay readable
-        settle(kind, obj)
+        normalize(kind, obj)
     return obj
 
 
@@ -153,7 +153,7 @@ class Past(NamedTuple):
 class Storage:
     """Reads and writes objects. Raises ApiErrors for failures of the store, KeyExists and Changed for races."""
 
-    def __init__(self, etcd: Client, sealer: Sealer = UNSEALED) -> None:
+    def __init__(self, etcd: Client, sealer: Encryptor = NO_ENCRYPTION) -> None:
         self._etcd, self._sealer = etcd, sealer
         self.journal = Journal(etcd)
 

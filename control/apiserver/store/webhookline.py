@@ -11,10 +11,10 @@ from control.apiserver.store.feed import Feed
 from knarr.rpc.tls import default_context
 
 REVIEW, BETA_REVIEW = "admission.k8s.io/v1", "admission.k8s.io/v1beta1"
-ANSWER_BYTES_MAX = 16 << 20
+RESPONSE_BYTES_MAX = 16 << 20
 
 
-class Line:
+class WebhookClient:
     """Persistent connections to webhooks. ``aclose`` closes them."""
 
     def __init__(self, feed: Feed) -> None:
@@ -55,7 +55,7 @@ class Line:
         try:
             async with self._session.post(url, **options) as response:
                 text = b""
-                while part := await response.content.read(ANSWER_BYTES_MAX - len(text)):
+                while part := await response.content.read(RESPONSE_BYTES_MAX - len(text)):
                     text += part
         except TimeoutError as err:
             raise OSError(f'Post "{display_url}": context deadline exceeded') from err

@@ -78,7 +78,7 @@ class HttpApi(Protocol):
         """The application, which runs the middleware ``before`` first."""
 
 
-class Page:
+class WebUI:
     """The listener of the web UI. It starts with the first invitation, so an unused UI costs nothing."""
 
     def __init__(self, listen: str, gateway: Callable[[Authenticate], HttpApi], store: Client, server: str) -> None:
@@ -182,7 +182,7 @@ class Page:
         if request.headers.get("Origin", "") not in ("", f"http://{request.host}"):
             raise errors.Forbidden("another website sent this request")
         secret, owner = await request.text(), await asyncio.to_thread(_owner, request)
-        invitation = self._sessions.invited(secret)
+        invitation = self._sessions.find_invitation(secret)
         if invitation is not None and invitation.owner not in (None, owner):
             raise errors.Forbidden("this URL was issued for the browser of another user on this host")
         ticket = self._sessions.enter(secret, owner) or secret

@@ -25,7 +25,7 @@ SESSIONS_MAX = 1000
 
 
 @dataclass(frozen=True)
-class Pass:
+class Credential:
     """An invitation or a session. ``owner`` is the UID of the Linux user whose browser may use it; None for any."""
 
     user: User
@@ -42,16 +42,16 @@ class Sessions:
 
     def __init__(self, clock: Callable[[], float] = time.time) -> None:
         self._clock = clock
-        self._invitations: dict[str, Pass] = {}
-        self._sessions: dict[str, Pass] = {}
+        self._invitations: dict[str, Credential] = {}
+        self._sessions: dict[str, Credential] = {}
         self._tickets: dict[str, str] = {}  # by token
 
     def invite(self, user: User, owner: int | None = None) -> str:
         """A secret with which one browser can sign in as ``user``."""
         self._forget()
-        return _add(self._invitations, Pass(user, self._clock() + INVITATION_S, owner))
+        return _add(self._invitations, Credential(user, self._clock() + INVITATION_S, owner))
 
-    def invited(self, secret: str) -> Pass | None:
+    def find_invitation(self, secret: str) -> Credential | None:
         """The invitation of a secret, if it can still be used."""
         self._forget()
         return self._invitations.get(_hash(secret))
@@ -60,7 +60,9 @@ class Sessions:
         """Exchange a secret for a ticket of the Linux user ``owner``. None if it is used, expired or unknown."""
         self._forget()
         invitation = self._invitations.pop(_hash(secret), None)
-        return _add(self._sessions, Pass(invitation.user, self._clock() + SESSION_S, owner)) if invitation else None
+        return (
+            _add(self._sessions, Credential(invitation.user, self._clock() + SESSION_S, owner)) if invitation else None
+        )
 
     def token_for(self, ticket: str, owner: int | None) -> str | None:
         """A new token. None if the session has ended, or is that of another Linux user."""
@@ -91,7 +93,7 @@ class Sessions:
     def load(self, text: str) -> bool:
         """Load the sessions of ``dump``; True if any is still valid. Raises ValueError, TypeError, KeyError."""
         for key, fields in json.loads(text).items():
-            self._sessions[key] = Pass(_user(fields["user"]), fields["ends_at"], fields["owner"])
+            self._sessions[key] = Credential(_user(fields["user"]), fields["ends_at"], fields["owner"])
         self._forget()
         return bool(self._sessions)
 

@@ -8,11 +8,11 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from control.client.http.login import Credentials, Login
-from control.client.http.messages import CHUNK_BYTES, Call, Reply, lost
+from control.client.http.messages import CHUNK_BYTES, Call, Reply, connection_error
 from control.client.http.proxy import Proxy, proxy_for, route
 
 
-class Blocking:
+class BlockingTransport:
     """Opens a connection per request. ``connect_s`` is the connect timeout; if None, the request timeout applies."""
 
     def __init__(self, login: Login, connect_s: float | None = None) -> None:
@@ -24,7 +24,7 @@ class Blocking:
         try:
             body = response.read()
         except (OSError, HTTPException) as err:
-            raise lost(self.server, err) from err
+            raise connection_error(self.server, err) from err
         finally:
             connection.close()
         headers = response.headers
@@ -49,11 +49,11 @@ class Blocking:
             headers = {"User-Agent": "knarr", **self._credentials.headers()}
             context = self._credentials.context() if self.server.startswith("https:") else None
         except OSError as err:
-            raise lost(self.server, err) from err
+            raise connection_error(self.server, err) from err
         try:
             connection = self._connect(context, proxy, timeout_s)
         except (OSError, HTTPException) as err:
-            raise lost(route(self.server, proxy), err, is_unsent=True) from err
+            raise connection_error(route(self.server, proxy), err, is_unsent=True) from err
         try:
             connection.putrequest(call.method, urlsplit(self.server).path + call.target, skip_accept_encoding=True)
             for name, value in (*call.headers, *headers.items(), ("Content-Length", str(len(call.body)))):
@@ -61,7 +61,7 @@ class Blocking:
             connection.endheaders(call.body)
             response = connection.getresponse()
         except (OSError, HTTPException) as err:
-            raise lost(self.server, err) from err
+            raise connection_error(self.server, err) from err
         if response.status == 401 and is_first and self._credentials.forget():
             connection.close()
             return self.send(call, timeout_s, is_first=False)
@@ -97,7 +97,7 @@ def _tunnel(proxy: Proxy, host: str, port: int, context: SSLContext | None, time
 class Body:
     """A streamed response body."""
 
-    def __init__(self, transport: Blocking, call: Call, timeout_s: float | None) -> None:
+    def __init__(self, transport: BlockingTransport, call: Call, timeout_s: float | None) -> None:
         self._transport, self._call, self._timeout_s = transport, call, timeout_s
         self._connection: HTTPConnection | None = None
 
@@ -110,7 +110,7 @@ class Body:
             while chunk := response.read1(CHUNK_BYTES):
                 yield chunk
         except (OSError, HTTPException) as err:
-            raise lost(self._transport.server, err) from err
+            raise connection_error(self._transport.server, err) from err
 
     def cancel(self) -> None:
         """Close the response."""

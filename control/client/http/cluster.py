@@ -19,10 +19,10 @@ from control.api.custom.definitions import is_named
 from control.api.kind import Kind
 from control.api.kinds import KNOWN, UnknownKind, by_kind, by_name
 from control.api.status import from_status
-from control.client.http.blocking import Blocking
+from control.client.http.blocking import BlockingTransport
 from control.client.http.messages import JSON, PROTOBUF, Call, Reply
-from control.client.http.paths import collection, single
-from control.client.http.resources import resources_in, undefined
+from control.client.http.paths import collection_path, object_path
+from control.client.http.resources import resources_in, synthesize_definitions
 from control.client.messages import pack
 from protos.k8s.autoscaling_v1_pb2 import Scale
 from protos.k8s.meta_v1_pb2 import Status
@@ -31,7 +31,7 @@ from protos.knarr import stream_pb2 as stream
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from control.client.http.looped import Looped
+    from control.client.http.looped import AsyncTransport
 
 Metadata = Sequence[tuple[str, str]]
 
@@ -51,7 +51,7 @@ PROPAGATION = {
 }
 INITIAL_END = "k8s.io/initial-events-end"
 PODS, ACCOUNTS, DEFINITIONS = by_name("pods"), by_name("serviceaccounts"), by_name("customresourcedefinitions")
-REPEATS = 10
+RETRIES_MAX = 10
 """The maximum number of retries when the server sends Retry-After, as in client-go."""
 SHORT_WATCH_S = 1.0
 """A watch that ends sooner was probably closed by a gateway, in seconds."""
@@ -62,7 +62,7 @@ PAUSE_S, PAUSE_S_MAX = 0.1, 5.0
 class HttpCluster:
     """Implements the methods of the cluster API's gRPC stub. All of them raise ApiError."""
 
-    def __init__(self, transport: "Blocking | Looped") -> None:
+    def __init__(self, transport: "BlockingTransport | AsyncTransport") -> None:
         self._transport = transport
         self._pause_s = PAUSE_S
 
@@ -71,7 +71,7 @@ class HttpCluster:
     async def Get(self, request: pb.GetRequest, timeout: float | None = None, metadata: Metadata = ()) -> pb.Object:
         """Read an object or its Scale."""
         kind = _kind(request.type)
-        path = single(kind, request.namespace, request.name, request.subresource)
+        path = object_path(kind, request.namespace, request.name, request.subresource)
         reply = await self._request(Call("GET", path, accept=_accept_header(kind), metadata=metadata), timeout)
         return _object(reply, Scale if request.subresource == "scale" else kind.message)
 
@@ -88,10 +88,14 @@ class HttpCluster:
             resourceVersion=request.resource_version,
             resourceVersionMatch=request.resource_version_match,
         )
-        call = Call("GET", collection(kind, request.namespace), query, accept=_accept_header(kind), metadata=metadata)
+        call = Call(
+            "GET", collection_path(kind, request.namespace), query, accept=_accept_header(kind), metadata=metadata
+        )
         return _list(await self._request(call, timeout), kind)
 
-    def Watch(self, request: pb.WatchRequest, timeout: float | None = None, metadata: Metadata = ()) -> "Streamed":
+    def Watch(
+        self, request: pb.WatchRequest, timeout: float | None = None, metadata: Metadata = ()
+    ) -> "ResponseStream":
         """Stream changes."""
         kind = _kind(request.type)
         # With bookmarks but no version, Kubernetes sends existing objects in a way that not every etcd supports.
@@ -107,9 +111,9 @@ class HttpCluster:
             timeoutSeconds=str(request.timeout_seconds or ""),
         )
         body = self._transport.stream(
-            Call("GET", collection(kind, request.namespace), query, metadata=metadata), timeout
+            Call("GET", collection_path(kind, request.namespace), query, metadata=metadata), timeout
         )
-        return Streamed(body, self._with_backoff(_events(body, kind)))
+        return ResponseStream(body, self._with_backoff(_events(body, kind)))
 
     async def _with_backoff(self, events: AsyncIterator[pb.WatchEvent]) -> AsyncIterator[pb.WatchEvent]:
         """Yield the events of a watch, then back off if it ended immediately. Callers restart without a delay."""
@@ -129,7 +133,7 @@ class HttpCluster:
     ) -> pb.Object:
         """Store a new object."""
         obj = _unpack(request.object)
-        path = collection(KNOWN.by_message(obj), obj.metadata.namespace or request.namespace or "default")
+        path = collection_path(KNOWN.by_message(obj), obj.metadata.namespace or request.namespace or "default")
         return _object(
             await self._request(_write("POST", path, obj, _write_options(request), metadata), timeout), type(obj)
         )
@@ -140,7 +144,7 @@ class HttpCluster:
         """Replace an object, or a subresource."""
         obj = _unpack(request.object)
         kind = _kind(request.type) if request.subresource == "scale" else KNOWN.by_message(obj)
-        path = single(kind, obj.metadata.namespace, obj.metadata.name, request.subresource)
+        path = object_path(kind, obj.metadata.namespace, obj.metadata.name, request.subresource)
         return _object(
             await self._request(_write("PUT", path, obj, _write_options(request), metadata), timeout), type(obj)
         )
@@ -154,7 +158,7 @@ class HttpCluster:
         if request.patch_type == pb.PatchRequest.APPLY:
             query = [*query, *_non_empty(force="true" if request.force else "")]
             query += [] if request.field_manager else [("fieldManager", MANAGER)]
-        path = single(kind, request.namespace, request.name, request.subresource)
+        path = object_path(kind, request.namespace, request.name, request.subresource)
         form = PATCH_TYPES[request.patch_type]
         reply = await self._request(
             Call("PATCH", path, query, request.patch, form, _accept_header(kind), metadata), timeout
@@ -166,7 +170,7 @@ class HttpCluster:
     ) -> pb.DeleteResponse:
         """Delete an object. The server responds with the object, or with a Status that identifies it."""
         kind = _kind(request.type)
-        path, body = single(kind, request.namespace, request.name), _options(request.options, kind)
+        path, body = object_path(kind, request.namespace, request.name), _options(request.options, kind)
         reply = await self._request(
             Call("DELETE", path, (), body, accept=_accept_header(kind), metadata=metadata), timeout
         )
@@ -183,7 +187,7 @@ class HttpCluster:
         """Delete the selected objects."""
         kind = _kind(request.type)
         query = _non_empty(labelSelector=request.label_selector, fieldSelector=request.field_selector)
-        path, body = collection(kind, request.namespace), _options(request.options, kind)
+        path, body = collection_path(kind, request.namespace), _options(request.options, kind)
         reply = await self._request(
             Call("DELETE", path, query, body, accept=_accept_header(kind), metadata=metadata), timeout
         )
@@ -196,7 +200,7 @@ class HttpCluster:
         identity = _non_empty(name=request.pod, namespace=request.namespace, uid=request.uid)
         target = {"apiVersion": "v1", "kind": "Node", "name": request.node}
         body = {"apiVersion": "v1", "kind": "Binding", "metadata": dict(identity), "target": target}
-        path = single(PODS, request.namespace, request.pod, "binding")
+        path = object_path(PODS, request.namespace, request.pod, "binding")
         await self._request(Call("POST", path, (), _encode_json(body), metadata=metadata), timeout)
         return pb.BindResponse()
 
@@ -207,7 +211,7 @@ class HttpCluster:
         identity = {"name": request.pod, "namespace": request.namespace}
         options = json.loads(_options(request.options))
         body = {"apiVersion": "policy/v1", "kind": "Eviction", "metadata": identity, "deleteOptions": options}
-        path = single(PODS, request.namespace, request.pod, "eviction")
+        path = object_path(PODS, request.namespace, request.pod, "eviction")
         await self._request(Call("POST", path, (), _encode_json(body), metadata=metadata), timeout, repeats=0)
         return pb.EvictResponse()
 
@@ -216,14 +220,16 @@ class HttpCluster:
     ) -> pb.Object:
         """Create a token for a service account."""
         token_request = _unpack(request.request)
-        path = single(ACCOUNTS, request.namespace, request.service_account, "token")
+        path = object_path(ACCOUNTS, request.namespace, request.service_account, "token")
         return _object(
             await self._request(_write("POST", path, token_request, (), metadata), timeout), type(token_request)
         )
 
     # -- streams -------------------------------------------------------------------------------------------------
 
-    def Log(self, request: stream.LogRequest, timeout: float | None = None, metadata: Metadata = ()) -> "Streamed":
+    def Log(
+        self, request: stream.LogRequest, timeout: float | None = None, metadata: Metadata = ()
+    ) -> "ResponseStream":
         """Stream a container's log."""
         since = datetime.fromtimestamp(request.since_time_ns / 1e9, UTC).isoformat() if request.since_time_ns else ""
         query = _non_empty(
@@ -236,27 +242,27 @@ class HttpCluster:
             tailLines=str(request.tail_lines) if request.HasField("tail_lines") else "",
             limitBytes=str(request.limit_bytes or ""),
         )
-        path = single(PODS, request.target.namespace, request.target.pod, "log")
+        path = object_path(PODS, request.target.namespace, request.target.pod, "log")
         body = self._transport.stream(Call("GET", path, query, accept="*/*", metadata=metadata), timeout)
-        return Streamed(body, _chunks(body))
+        return ResponseStream(body, _chunks(body))
 
     def Exec(self, metadata: Metadata = ()) -> Any:
         """Run a command in a container."""
-        from control.client.http.streams import remote
+        from control.client.http.streams import open_command_stream
 
-        return remote(self._transport, "exec", metadata)
+        return open_command_stream(self._transport, "exec", metadata)
 
     def Attach(self, metadata: Metadata = ()) -> Any:
         """Attach to the main process of a container."""
-        from control.client.http.streams import remote
+        from control.client.http.streams import open_command_stream
 
-        return remote(self._transport, "attach", metadata)
+        return open_command_stream(self._transport, "attach", metadata)
 
     def PortForward(self, metadata: Metadata = ()) -> Any:
         """Forward one TCP connection."""
-        from control.client.http.streams import forwarded
+        from control.client.http.streams import open_port_forward
 
-        return forwarded(self._transport, metadata)
+        return open_port_forward(self._transport, metadata)
 
     # -- the server ----------------------------------------------------------------------------------------------
 
@@ -275,7 +281,7 @@ class HttpCluster:
         self, request: pb.DefinitionsRequest, timeout: float | None = None, metadata: Metadata = ()
     ) -> pb.DefinitionsResponse:
         """List the definitions of custom kinds, and synthesize definitions for the kinds of aggregated API servers."""
-        call = Call("GET", collection(DEFINITIONS), accept=_accept_header(DEFINITIONS), metadata=metadata)
+        call = Call("GET", collection_path(DEFINITIONS), accept=_accept_header(DEFINITIONS), metadata=metadata)
         try:
             stored = (await self._request(call, timeout)).message(DEFINITIONS.list_message).items
         except errors.Forbidden:  # every user may read discovery
@@ -283,7 +289,7 @@ class HttpCluster:
         definitions = [definition for definition in stored if not request.name or is_named(definition, request.name)]
         if not (request.name and definitions):
             served = (await self.Resources(pb.ResourcesRequest(), timeout, metadata)).resources
-            others = undefined(served, [definition.metadata.name for definition in stored])
+            others = synthesize_definitions(served, [definition.metadata.name for definition in stored])
             definitions += [
                 definition for definition in others if not request.name or is_named(definition, request.name)
             ]
@@ -310,7 +316,7 @@ class HttpCluster:
         """Only knarr's own API server has a web UI. Raises NotImplementedYet."""
         raise errors.NotImplementedYet("this cluster has no web UI: only clusters created by 'ctl up' have one")
 
-    async def _request(self, call: Call, timeout_s: float | None, repeats: int = REPEATS) -> Reply:
+    async def _request(self, call: Call, timeout_s: float | None, repeats: int = RETRIES_MAX) -> Reply:
         """Send a request and return the response. Retries up to ``repeats`` times if the server sends Retry-After."""
         reply = await self._transport.ask(call, timeout_s)
         for _ in range(repeats):
@@ -321,7 +327,7 @@ class HttpCluster:
         return reply.checked()
 
 
-class Streamed:
+class ResponseStream:
     """A streaming response, like grpcio's: an async iterator that can be cancelled."""
 
     def __init__(self, body: Any, messages: AsyncIterator[Any]) -> None:
@@ -410,7 +416,7 @@ def _list(reply: Reply, kind: Kind) -> pb.ListResponse:
 
 async def _events(body: Any, kind: Kind) -> AsyncIterator[pb.WatchEvent]:
     """The events of a watch. Restarts the watch if the server's cache was not ready in time."""
-    for left in reversed(range(REPEATS)):
+    for left in reversed(range(RETRIES_MAX)):
         has_begun = False
         try:
             async for event in _events_of(body, kind):

@@ -34,9 +34,9 @@ class HttpConnection:
 
 def _create_transport(login: Login, blocking: bool, connect_s: float | None = None) -> Any:
     if blocking:
-        from control.client.http.blocking import Blocking
+        from control.client.http.blocking import BlockingTransport
 
-        return Blocking(login, connect_s)
-    from control.client.http.looped import Looped  # loads aiohttp
+        return BlockingTransport(login, connect_s)
+    from control.client.http.looped import AsyncTransport  # loads aiohttp
 
-    return Looped(login, connect_s)
+    return AsyncTransport(login, connect_s)

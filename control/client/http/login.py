@@ -19,7 +19,7 @@ from typing import Any
 from control.api.errors import Unauthorized
 from control.client.kubeconfig import pem_file
 
-EARLY_S = 60.0
+RENEW_MARGIN_S = 60.0
 """How long before its expiry a plugin's credential is renewed, in seconds."""
 
 
@@ -116,8 +116,8 @@ class Credentials:
         cert, key = login.cert, login.key
         issued = self._credential(login.plugin) if login.plugin is not None else {}
         if issued.get("clientCertificateData"):
-            data = {name: b64encode(str(issued[name]).encode()).decode() for name in ISSUED}
-            cert, key = (pem_file(Path(), {"data-data": data[name]}, "data") for name in ISSUED)
+            data = {name: b64encode(str(issued[name]).encode()).decode() for name in CERTIFICATE_FIELDS}
+            cert, key = (pem_file(Path(), {"data-data": data[name]}, "data") for name in CERTIFICATE_FIELDS)
         if cert is not None:
             context.load_cert_chain(cert, key)
         return context
@@ -135,14 +135,14 @@ class Credentials:
         return had
 
     def _credential(self, plugin: Mapping[str, Any]) -> dict[str, Any]:
-        if self._issued is None or time.time() > self._expires_at - EARLY_S:
+        if self._issued is None or time.time() > self._expires_at - RENEW_MARGIN_S:
             self._issued = _run_plugin(plugin, self.login)
             until = self._issued.get("expirationTimestamp")
             self._expires_at = datetime.fromisoformat(until).timestamp() if until else float("inf")
         return self._issued
 
 
-ISSUED = ("clientCertificateData", "clientKeyData")
+CERTIFICATE_FIELDS = ("clientCertificateData", "clientKeyData")
 
 
 class _ServerNameContext(ssl.SSLContext):

@@ -10,7 +10,7 @@ from aiohttp_socks import ProxyConnectionError, ProxyConnector, ProxyError, Prox
 
 from control.api.errors import ApiError, InternalError
 from control.client.http.login import Credentials, Login
-from control.client.http.messages import CHUNK_BYTES, Call, Reply, lost
+from control.client.http.messages import CHUNK_BYTES, Call, Reply, connection_error
 from control.client.http.proxy import Proxy, proxy_for, route
 
 CHECK_S = 60.0
@@ -18,7 +18,7 @@ CHECK_S = 60.0
 PROXY_ERRORS = (ProxyError, ProxyConnectionError, ProxyTimeoutError)
 
 
-class Looped:
+class AsyncTransport:
     """Sends requests with aiohttp and reuses connections. ``connect_s`` is the connect timeout.
 
     When the client certificate file changes, new requests use the new certificate. Active streams continue.
@@ -38,7 +38,7 @@ class Looped:
         try:
             body = await response.read()
         except (aiohttp.ClientError, OSError) as err:
-            raise lost(self.server, err) from err
+            raise connection_error(self.server, err) from err
         finally:
             response.release()
         headers = response.headers
@@ -73,9 +73,9 @@ class Looped:
             )
         except (aiohttp.ClientError, OSError) as err:
             is_unsent = isinstance(err, aiohttp.ClientConnectorError | aiohttp.ConnectionTimeoutError)
-            raise lost(route(self.server, self._proxy), err, is_unsent) from err
+            raise connection_error(route(self.server, self._proxy), err, is_unsent) from err
         except PROXY_ERRORS as err:
-            raise lost(route(self.server, self._proxy), err, is_unsent=True) from err
+            raise connection_error(route(self.server, self._proxy), err, is_unsent=True) from err
         if response.status == 401 and is_first and self._credentials.forget():
             response.close()
             await self.aclose()
@@ -99,7 +99,7 @@ class Looped:
             kinds = {cls.code: cls for cls in reversed(ApiError.subclasses.values())}
             raise kinds.get(err.status, InternalError)(f"the stream was refused: {err.status} {err.message}") from err
         except (aiohttp.ClientError, OSError, *PROXY_ERRORS) as err:
-            raise lost(route(self.server, self._proxy), err) from err
+            raise connection_error(route(self.server, self._proxy), err) from err
 
     async def _get_session(self) -> aiohttp.ClientSession:
         async with self._opening:
@@ -124,7 +124,7 @@ class Looped:
 class _Socket:
     """An async context manager of a WebSocket."""
 
-    def __init__(self, transport: Looped, target: str, options: dict[str, Any]) -> None:
+    def __init__(self, transport: AsyncTransport, target: str, options: dict[str, Any]) -> None:
         self._transport, self._target, self._options = transport, target, options
 
     async def __aenter__(self) -> aiohttp.ClientWebSocketResponse:
@@ -138,7 +138,7 @@ class _Socket:
 class Body:
     """A streamed response body."""
 
-    def __init__(self, transport: Looped, call: Call, timeout_s: float | None) -> None:
+    def __init__(self, transport: AsyncTransport, call: Call, timeout_s: float | None) -> None:
         self._transport, self._call, self._timeout_s = transport, call, timeout_s
         self._response: aiohttp.ClientResponse | None = None
 
@@ -151,7 +151,7 @@ class Body:
             async for chunk in response.content.iter_chunked(CHUNK_BYTES):
                 yield chunk
         except (aiohttp.ClientError, OSError) as err:
-            raise lost(self._transport.server, err) from err
+            raise connection_error(self._transport.server, err) from err
 
     def cancel(self) -> None:
         """Close the response."""

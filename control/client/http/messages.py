@@ -103,7 +103,7 @@ class Reply:
         return [text.replace('\\"', '"').replace("\\\\", "\\") for text in quoted]
 
 
-class Lost(Unavailable):
+class Unreachable(Unavailable):
     """The server cannot be reached. ``is_unsent`` means that it has definitely not received the request."""
 
     def __init__(self, message: str, is_unsent: bool) -> None:
@@ -111,8 +111,8 @@ class Lost(Unavailable):
         self.failure = CallFailed("UNAVAILABLE", message, is_unsent=is_unsent)
 
 
-def lost(server: str, err: Exception, is_unsent: bool = False) -> ApiError:
+def connection_error(server: str, err: Exception, is_unsent: bool = False) -> ApiError:
     """The error for a server that did not respond. ``is_unsent`` means that no connection was established."""
     if isinstance(err, TimeoutError) and not is_unsent:
         return Timeout(f"the apiserver at {server} did not respond in time; a write may have happened")
-    return Lost(f"the apiserver at {server} cannot be reached: {getattr(err, 'strerror', '') or err}", is_unsent)
+    return Unreachable(f"the apiserver at {server} cannot be reached: {getattr(err, 'strerror', '') or err}", is_unsent)

@@ -6,15 +6,15 @@ from control.api.errors import BadRequest
 from control.api.kind import Kind
 
 
-def collection(kind: Kind, namespace: str = "") -> str:
+def collection_path(kind: Kind, namespace: str = "") -> str:
     """The path of the objects of a kind, in one namespace or in all."""
     root = f"/apis/{kind.api_version}" if kind.group else f"/api/{kind.version}"
     return f"{root}/namespaces/{namespace}/{kind.plural}" if kind.namespaced and namespace else f"{root}/{kind.plural}"
 
 
-def single(kind: Kind, namespace: str, name: str, subresource: str = "") -> str:
+def object_path(kind: Kind, namespace: str, name: str, subresource: str = "") -> str:
     """The path of an object, or of a subresource. Raises BadRequest if its namespace is missing."""
     if kind.namespaced and not namespace:
         raise BadRequest(f"{kind.resource} {name!r}: a namespace is required for this kind")
-    path = f"{collection(kind, namespace)}/{quote(name, safe=':')}"
+    path = f"{collection_path(kind, namespace)}/{quote(name, safe=':')}"
     return f"{path}/{subresource}" if subresource else path

@@ -6,7 +6,7 @@ from typing import Any
 from urllib.parse import unquote, urlsplit
 
 from control.client.http.login import Login
-from control.client.http.messages import lost
+from control.client.http.messages import connection_error
 from knarr.proxies import proxy_of
 from knarr.rpc.tls import default_context
 
@@ -57,7 +57,7 @@ def proxy_for(login: Login) -> Proxy | None:
         pass
     where = "proxy-url in the kubeconfig" if login.proxy else "the proxy in HTTPS_PROXY or HTTP_PROXY"
     error = ValueError(f"{where} must have the form http://, https:// or socks5://[USER:PASSWORD@]HOST[:PORT]")
-    raise lost(login.server, error, is_unsent=True)
+    raise connection_error(login.server, error, is_unsent=True)
 
 
 def route(server: str, proxy: Proxy | None) -> str:

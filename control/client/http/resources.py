@@ -36,7 +36,9 @@ def _resource(api_version: str, entry: dict[str, Any]) -> pb.Resource:
     )
 
 
-def undefined(resources: Iterable[pb.Resource], defined: Iterable[str]) -> Iterator[CustomResourceDefinition]:
+def synthesize_definitions(
+    resources: Iterable[pb.Resource], defined: Iterable[str]
+) -> Iterator[CustomResourceDefinition]:
     """Synthesize definitions for kinds that are neither built in nor ``defined``: those of aggregated API servers.
 
     They allow any field, since only the other server knows the schema.

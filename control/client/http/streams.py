@@ -9,12 +9,12 @@ import grpc
 
 from control.api.errors import InternalError
 from control.api.kinds import by_name
-from control.client.http.paths import single
+from control.client.http.paths import object_path
 from control.relay import StreamFailed, port_forward, remote_command
 from protos.knarr import stream_pb2 as pb
 
 PODS = by_name("pods")
-QUEUED = 16
+QUEUE_MAX = 16
 """The maximum number of messages that are buffered for a slow reader."""
 
 Relay = Callable[[AsyncIterator[Any]], AsyncGenerator[Any, None]]
@@ -24,8 +24,8 @@ class Call:
     """A bidirectional streaming call: ``write``, ``async for`` and ``cancel``."""
 
     def __init__(self, relay: Relay) -> None:
-        self._requests: asyncio.Queue[Any] = asyncio.Queue(QUEUED)
-        self._responses: asyncio.Queue[Any] = asyncio.Queue(QUEUED)
+        self._requests: asyncio.Queue[Any] = asyncio.Queue(QUEUE_MAX)
+        self._responses: asyncio.Queue[Any] = asyncio.Queue(QUEUE_MAX)
         self._task = asyncio.create_task(self._run(relay), name="http-stream")
 
     async def write(self, request: Any) -> None:
@@ -75,7 +75,7 @@ class Call:
             yield await self._requests.get()
 
 
-def remote(transport: Any, subresource: str, metadata: Sequence[tuple[str, str]]) -> Call:
+def open_command_stream(transport: Any, subresource: str, metadata: Sequence[tuple[str, str]]) -> Call:
     """Start an exec or attach call. The first request identifies the container."""
 
     async def relay(requests: AsyncIterator[Any]) -> AsyncGenerator[pb.StreamResponse, None]:
@@ -83,7 +83,7 @@ def remote(transport: Any, subresource: str, metadata: Sequence[tuple[str, str]]
         query = [("container", start.target.container)] if start.target.container else []
         query += [("command", word) for word in getattr(start, "command", ())]
         query += [(name, "true") for name in ("stdin", "stdout", "stderr", "tty") if getattr(start, name)]
-        path = single(PODS, start.target.namespace, start.target.pod, subresource)
+        path = object_path(PODS, start.target.namespace, start.target.pod, subresource)
         socket = _WithHeaders(transport, metadata)
         async for response in remote_command(socket, f"{path}?{urlencode(query)}", requests, start.stdin):
             yield response
@@ -91,12 +91,12 @@ def remote(transport: Any, subresource: str, metadata: Sequence[tuple[str, str]]
     return Call(relay)
 
 
-def forwarded(transport: Any, metadata: Sequence[tuple[str, str]]) -> Call:
+def open_port_forward(transport: Any, metadata: Sequence[tuple[str, str]]) -> Call:
     """Start forwarding one connection. The first request identifies the pod and the port."""
 
     async def relay(requests: AsyncIterator[Any]) -> AsyncGenerator[pb.PortForwardResponse, None]:
         start = (await anext(requests)).start
-        path = single(PODS, start.namespace, start.pod, "portforward")
+        path = object_path(PODS, start.namespace, start.pod, "portforward")
         async for response in port_forward(_WithHeaders(transport, metadata), f"{path}?ports={start.port}", requests):
             yield response
 

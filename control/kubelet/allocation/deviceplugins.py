@@ -91,7 +91,7 @@ class DevicePlugins(RegistrationServicer):
 
     async def Register(self, request: pb.RegisterRequest, context: grpc.aio.ServicerContext) -> pb.Empty:
         """Accept a plugin. It replaces an earlier one of the same resource."""
-        if problem := refusal(request):
+        if problem := registration_error(request):
             log.warning("rejecting a device plugin", extra={"cause": problem})
             await context.abort(grpc.StatusCode.INVALID_ARGUMENT, problem)
         await self._registered.put(request)
@@ -162,7 +162,7 @@ class DevicePlugins(RegistrationServicer):
         (self._pods / uid / RECORD).unlink(missing_ok=True)
 
 
-def refusal(request: pb.RegisterRequest) -> str:
+def registration_error(request: pb.RegisterRequest) -> str:
     """The reason why a plugin cannot register, or "". Pure."""
     from control.api.validation.amounts import is_extended  # lazy: most nodes have no plugin, and validation is large
 

@@ -15,7 +15,7 @@ import grpc
 
 from control.api import devices
 from control.client import Client, errors
-from control.kubelet.csi.mounter import DriverFailed
+from control.kubelet.csi.mounter import DriverError
 from control.kubelet.csi.plugins import Plugins
 from control.kubelet.decisions.env import ConfigError
 from control.kubelet.storage.records import read_record, write_record
@@ -66,7 +66,7 @@ class Devices:
             for driver, names in _by_driver(by_claim).items():
                 for name, prepared in (await self._prepare(driver, {name: by_claim[name] for name in names})).items():
                     by_claim[name]["devices"] += prepared
-        except DriverFailed as err:
+        except DriverError as err:
             raise ConfigError(str(err)) from err
         self._ready[pod.metadata.uid] = by_claim
         return by_claim
@@ -92,12 +92,12 @@ class Devices:
             try:
                 response = await DRAPluginStub(channel).NodePrepareResources(request, timeout=CALL_S)
             except grpc.aio.AioRpcError as err:
-                raise DriverFailed(f"device driver {driver}: {err.details()}") from err
+                raise DriverError(f"device driver {driver}: {err.details()}") from err
         by_claim = {}
         for name, claim in claims.items():
             if claim["uid"] not in response.claims or response.claims[claim["uid"]].error:
                 cause = response.claims[claim["uid"]].error or "it returned no result for the claim"
-                raise DriverFailed(f'device driver {driver} cannot prepare resourceclaim "{claim["name"]}": {cause}')
+                raise DriverError(f'device driver {driver} cannot prepare resourceclaim "{claim["name"]}": {cause}')
             prepared = response.claims[claim["uid"]].devices
             by_claim[name] = [
                 {"requests": [*device.request_names], "ids": [*device.cdi_device_ids]} for device in prepared
@@ -106,7 +106,7 @@ class Devices:
 
     def _endpoint(self, driver: str) -> str:
         if driver not in self._plugins.device_drivers:
-            raise DriverFailed(f"device driver {driver} is not registered on this node")
+            raise DriverError(f"device driver {driver} is not registered on this node")
         return self._plugins.device_drivers[driver]
 
     async def release(self, uid: str) -> None:
@@ -133,9 +133,9 @@ class Devices:
             try:
                 response = await DRAPluginStub(channel).NodeUnprepareResources(request, timeout=CALL_S)
             except grpc.aio.AioRpcError as err:
-                raise DriverFailed(f"device driver {driver}: {err.details()}") from err
+                raise DriverError(f"device driver {driver}: {err.details()}") from err
         if failed := [result.error for result in response.claims.values() if result.error]:
-            raise DriverFailed(f"device driver {driver} cannot release devices: {'; '.join(failed)}")
+            raise DriverError(f"device driver {driver} cannot release devices: {'; '.join(failed)}")
 
 
 def cdi_ids(spec: core.Container, claims: Mapping[str, Any]) -> list[str]:

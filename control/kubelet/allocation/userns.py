@@ -17,13 +17,13 @@ from protos.k8s import core_v1_pb2 as core
 
 RECORD = "userns"
 LENGTH = 65536
-FIRSTS = range(10_000 * LENGTH, 15_000 * LENGTH, LENGTH)
+RANGE_STARTS = range(10_000 * LENGTH, 15_000 * LENGTH, LENGTH)
 """The first id of each range. They lie above the ranges that useradd gives to users in /etc/subuid."""
 if RIGHTS.is_confined:  # these are the only ids that a node without root has
-    FIRSTS = range(1, min(RIGHTS.uids, RIGHTS.gids) - LENGTH + 1, LENGTH)
+    RANGE_STARTS = range(1, min(RIGHTS.uids, RIGHTS.gids) - LENGTH + 1, LENGTH)
 
 
-def is_wanted(pod: core.Pod) -> bool:
+def is_requested(pod: core.Pod) -> bool:
     """Whether the pod requests a user namespace."""
     return pod.spec.HasField("hostUsers") and not pod.spec.hostUsers
 
@@ -44,16 +44,16 @@ def free_range(uid: str, taken: Collection[int]) -> int:
     The search starts at an offset derived from the pod's uid, so the kubelets of one host rarely try the same range.
     Without root it starts at the first range, so that a pod likely owns the files that its predecessor has written.
     """
-    start = 0 if RIGHTS.is_confined else zlib.crc32(uid.encode()) % len(FIRSTS)
-    for first in (*FIRSTS[start:], *FIRSTS[:start]):
+    start = 0 if RIGHTS.is_confined else zlib.crc32(uid.encode()) % len(RANGE_STARTS)
+    for first in (*RANGE_STARTS[start:], *RANGE_STARTS[:start]):
         if first not in taken:
             return first
     if RIGHTS.is_confined:
         raise OSError(
-            f"without root, this node has no user ids for {'another' if FIRSTS else 'a'} pod with hostUsers: false: "
+            f"without root, this node has no user ids for {'another' if RANGE_STARTS else 'a'} pod with hostUsers: false: "
             f"each needs {LENGTH} of your subordinate ids in /etc/subuid and /etc/subgid"
         )
-    raise OSError(f"all {len(FIRSTS)} ranges of user ids are in use: delete finished pods with hostUsers: false")
+    raise OSError(f"all {len(RANGE_STARTS)} ranges of user ids are in use: delete finished pods with hostUsers: false")
 
 
 def allocate(pod_dir: Path) -> None:
@@ -87,7 +87,7 @@ def _read(record: Path) -> int:
         first = int(record.read_text())
     except (FileNotFoundError, NotADirectoryError, ValueError):
         return 0
-    return first if first in FIRSTS else 0
+    return first if first in RANGE_STARTS else 0
 
 
 def _ranges_of_processes() -> Iterator[int]:

@@ -23,7 +23,7 @@ FINE = {"pods": "pods", "runningpods": "pods", "healthz": "healthz", "configz": 
 """Fine-grained subresources that are accepted in place of ``proxy``."""
 TOKEN_S, ALLOWED_S, DENIED_S = 120.0, 300.0, 30.0
 """How long responses of the API server are cached, seconds. Kubernetes' defaults."""
-ANSWERS_MAX = 4096
+CACHE_MAX = 4096
 
 
 @dataclass(frozen=True)
@@ -103,6 +103,6 @@ class Access:
         return value if time.monotonic() < until else None
 
     def _cache_put(self, key: tuple[Any, ...], value: Any, ttl_s: float) -> None:
-        if len(self._answers) >= ANSWERS_MAX:
+        if len(self._answers) >= CACHE_MAX:
             self._answers.clear()
         self._answers[key] = (time.monotonic() + ttl_s, value)

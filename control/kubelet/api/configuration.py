@@ -3,7 +3,7 @@
 import argparse
 from typing import Any
 
-from control.kubelet.housekeeping.settings import API_VERSION, KIND, shown
+from control.kubelet.housekeeping.settings import API_VERSION, KIND, effective_configuration
 
 
 def configuration(args: argparse.Namespace) -> dict[str, Any]:
@@ -30,5 +30,5 @@ def configuration(args: argparse.Namespace) -> dict[str, Any]:
         "podCIDR": args.pod_cidr,
         "resolvConf": str(args.resolv_conf),
         "containerRuntimeEndpoint": args.runtime_endpoint,
-        **shown(args),
+        **effective_configuration(args),
     }

@@ -84,7 +84,7 @@ def probes(workers: Iterable[PodWorker]) -> str:
     return text.render()
 
 
-def own(node: str, workers: Iterable[PodWorker], volumes: Iterable[VolumeUsage] = ()) -> str:
+def kubelet_metrics(node: str, workers: Iterable[PodWorker], volumes: Iterable[VolumeUsage] = ()) -> str:
     """``/metrics``: the kubelet itself, and the volumes of claims."""
     text, states, pods = Text(), Counter[str](), 0
     for worker in workers:

@@ -16,11 +16,11 @@ import grpc
 from control.api.nodecertificates import GROUP as NODES
 from control.kubelet.api import targets
 from control.kubelet.api.stats import Stats
-from control.kubelet.api.targets import NotHere, NotNow, worker_of
-from control.kubelet.cri.neighbours import NotShared, give
-from control.kubelet.cri.runtime import Runtime, RuntimeFailed
+from control.kubelet.api.targets import TargetNotFound, TargetNotReady, worker_of
+from control.kubelet.cri.neighbours import NotShared, export_image
+from control.kubelet.cri.runtime import Runtime, RuntimeCallError
 from control.kubelet.kubelet import Kubelet
-from control.kubelet.logs.logformat import Place
+from control.kubelet.logs.logformat import Position
 from control.kubelet.node import apiservers
 from control.kubelet.probing.http import Http
 from control.relay import StreamFailed, deliver, remote_command
@@ -36,15 +36,15 @@ SERVICE = "knarr.node.v1.Node"
 MASTERS = "system:masters"
 
 
-WIRE: dict[type[Exception], grpc.StatusCode] = {
+STATUS_CODES: dict[type[Exception], grpc.StatusCode] = {
     NotShared: grpc.StatusCode.NOT_FOUND,
-    NotHere: grpc.StatusCode.NOT_FOUND,
-    NotNow: grpc.StatusCode.FAILED_PRECONDITION,
+    TargetNotFound: grpc.StatusCode.NOT_FOUND,
+    TargetNotReady: grpc.StatusCode.FAILED_PRECONDITION,
     FileNotFoundError: grpc.StatusCode.NOT_FOUND,
-    RuntimeFailed: grpc.StatusCode.INTERNAL,
+    RuntimeCallError: grpc.StatusCode.INTERNAL,
     StreamFailed: grpc.StatusCode.INTERNAL,
 }
-CAUGHT: tuple[type[Exception], ...] = tuple(WIRE)
+MAPPED_ERRORS: tuple[type[Exception], ...] = tuple(STATUS_CODES)
 
 
 class NodeService(node_pb2_grpc.NodeServicer):
@@ -61,11 +61,11 @@ class NodeService(node_pb2_grpc.NodeServicer):
         await self._authorize(context)
         try:
             worker = worker_of(self.kubelet, request.target.namespace, request.target.pod)
-            position = Place()
+            position = Position()
             async with aclosing(targets.read(worker, request, position)) as chunks:
                 async for data in chunks:
                     yield pb.LogChunk(data=data, last_time_ns=position.time_ns)
-        except CAUGHT as err:
+        except MAPPED_ERRORS as err:
             await _abort(context, err)
 
     @keeps_requests
@@ -95,7 +95,7 @@ class NodeService(node_pb2_grpc.NodeServicer):
             async with aclosing(deliver(relay, first, requests)) as messages:
                 async for message in messages:
                     yield message
-        except CAUGHT as err:
+        except MAPPED_ERRORS as err:
             await _abort(context, err)
 
     async def _relay(
@@ -120,7 +120,7 @@ class NodeService(node_pb2_grpc.NodeServicer):
             async with aclosing(forward_to_runtime(response.url, start.port, requests)) as messages:
                 async for message in messages:
                     yield message
-        except CAUGHT as err:
+        except MAPPED_ERRORS as err:
             await _abort(context, err)
 
     async def Stats(self, request: node_pb2.StatsRequest, context: grpc.aio.ServicerContext) -> node_pb2.StatsResponse:
@@ -128,7 +128,7 @@ class NodeService(node_pb2_grpc.NodeServicer):
         await self._authorize(context)
         try:
             return await self.stats.read()
-        except RuntimeFailed as err:
+        except RuntimeCallError as err:
             await _abort(context, err)
             raise
 
@@ -149,7 +149,7 @@ class NodeService(node_pb2_grpc.NodeServicer):
         except OSError as err:  # the runtime reports no pid, or one from another namespace
             await context.abort(grpc.StatusCode.UNIMPLEMENTED, f"the container's process is not visible: {err}")
             raise
-        except CAUGHT as err:
+        except MAPPED_ERRORS as err:
             await _abort(context, err)
             raise
 
@@ -172,9 +172,9 @@ class NodeService(node_pb2_grpc.NodeServicer):
         """Stream an archive with an image of this node, for another node."""
         await self._authorize(context, MASTERS, NODES)
         try:
-            async for data in give(self.runtime, request.reference):
+            async for data in export_image(self.runtime, request.reference):
                 yield node_pb2.ImageChunk(data=data)
-        except CAUGHT as err:
+        except MAPPED_ERRORS as err:
             await _abort(context, err)
 
     async def Moved(self, request: node_pb2.MovedRequest, context: grpc.aio.ServicerContext) -> node_pb2.MovedResponse:
@@ -205,11 +205,11 @@ def _organizations(context: grpc.aio.ServicerContext) -> list[str]:
 async def _first(requests: Any) -> Any:
     async for request in requests:
         return request
-    raise NotNow("the stream ended before its start message")
+    raise TargetNotReady("the stream ended before its start message")
 
 
 async def _abort(context: grpc.aio.ServicerContext, err: BaseException) -> None:
-    code = next(code for kind, code in WIRE.items() if isinstance(err, kind))
+    code = next(code for kind, code in STATUS_CODES.items() if isinstance(err, kind))
     await context.abort(code, str(err))
 
 

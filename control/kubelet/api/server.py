@@ -17,11 +17,11 @@ from control.api.encode import to_json
 from control.api.times import parse_rfc3339
 from control.kubelet.api import logfiles, metrics, targets
 from control.kubelet.api.access import Access
-from control.kubelet.api.summary import Summaries
-from control.kubelet.api.targets import NotHere, NotNow
-from control.kubelet.cri.runtime import Runtime, RuntimeFailed
+from control.kubelet.api.summary import SummaryProvider
+from control.kubelet.api.targets import TargetNotFound, TargetNotReady
+from control.kubelet.cri.runtime import Runtime, RuntimeCallError
 from control.kubelet.kubelet import Kubelet
-from control.kubelet.probing.http import page_of
+from control.kubelet.probing.http import fetch_page
 from control.kubelet.worker import PodWorker
 from control.tunnel import Unreachable, tunnel, wants_upgrade
 from protos.cri import runtime_pb2 as cri
@@ -32,13 +32,13 @@ log = logging.getLogger(__name__)
 
 STREAMS = ("Stdout", "Stderr", "All")
 CODES: dict[type[Exception], int] = {
-    NotHere: 404,
+    TargetNotFound: 404,
     FileNotFoundError: 404,
-    NotNow: 400,
+    TargetNotReady: 400,
     ValueError: 400,
     PermissionError: 403,
     Unreachable: 502,
-    RuntimeFailed: 500,
+    RuntimeCallError: 500,
     OSError: 500,
 }
 """The HTTP status of each exception; the first matching class applies."""
@@ -58,7 +58,7 @@ class NodeApi:
     def __init__(self, kubelet: Kubelet, access: Access | None, configuration: Mapping[str, Any]) -> None:
         self._kubelet, self._access, self._configuration = kubelet, access, configuration
         self._runtime: Runtime = kubelet.services.runtime
-        self._summaries = Summaries(kubelet)
+        self._summaries = SummaryProvider(kubelet)
         self._routes: dict[str, tuple[tuple[str, ...], Handler]] = {
             "attach": (("GET", "POST"), self._attach),
             "configz": (("GET",), self._configz),
@@ -107,8 +107,8 @@ class NodeApi:
         worker = self._worker(namespace, pod, container)
         try:
             instance = targets.instance(worker, container, options.previous)
-        except NotHere as err:  # Kubernetes calls a missing previous instance a bad request
-            raise NotNow(str(err)) from err
+        except TargetNotFound as err:  # Kubernetes calls a missing previous instance a bad request
+            raise TargetNotReady(str(err)) from err
         Path(instance.log_path).stat()
         response = web.StreamResponse(headers={"Content-Type": "text/plain"})
         await response.prepare(request)  # immediately: a followed log may be silent for a long time
@@ -157,7 +157,7 @@ class NodeApi:
         """The pod, which must have ``container`` if one is named. Raises NotHere."""
         worker = targets.worker_of(self._kubelet, namespace, pod)
         if container and worker.subject.spec(container) is None:
-            raise NotHere(f'container "{container}" not found in pod "{pod}"')
+            raise TargetNotFound(f'container "{container}" not found in pod "{pod}"')
         return worker
 
     def _running(self, rest: list[str]) -> str:
@@ -165,7 +165,7 @@ class NodeApi:
         namespace, pod, *uid, container = _names(rest, len(rest) if len(rest) in (3, 4) else 3)
         worker = self._worker(namespace, pod, container)
         if uid and uid[0] != worker.uid:
-            raise NotHere(f'pod "{pod}" does not have uid {uid[0]}')
+            raise TargetNotFound(f'pod "{pod}" does not have uid {uid[0]}')
         return targets.running(worker, container).id
 
     # -- the node ------------------------------------------------------------------------------------------------
@@ -195,7 +195,9 @@ class NodeApi:
     async def _metrics(self, request: web.BaseRequest, rest: list[str]) -> web.StreamResponse:
         page, workers = "/".join(rest), list(self._kubelet.workers.values())
         if page == "":
-            text = metrics.own(self._kubelet.services.node.name, workers, await self._summaries.volumes.read(workers))
+            text = metrics.kubelet_metrics(
+                self._kubelet.services.node.name, workers, await self._summaries.volumes.read(workers)
+            )
         elif page == "resource":
             text = metrics.resources(await self._summaries.read())
         elif page == "probes":
@@ -203,7 +205,7 @@ class NodeApi:
         elif page == "cadvisor":
             text = await self._cadvisor()
         elif page == "runtime":
-            text = await page_of(self._runtime.endpoint, "/metrics")
+            text = await fetch_page(self._runtime.endpoint, "/metrics")
         else:
             return _text(404, "404 page not found")
         return web.Response(body=text.encode(), headers={"Content-Type": "text/plain; version=0.0.4; charset=utf-8"})

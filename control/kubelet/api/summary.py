@@ -13,7 +13,7 @@ from typing import Any
 from control.api import times
 from control.kubelet.api.stats import Sample, rate_nano_cores
 from control.kubelet.api.volumestats import VolumeStats, VolumeUsage
-from control.kubelet.cri.runtime import Runtime, RuntimeFailed
+from control.kubelet.cri.runtime import Runtime, RuntimeCallError
 from control.kubelet.decisions.state import CONTAINER_NAME, POD_NAME, POD_NAMESPACE, POD_UID
 from control.kubelet.kubelet import Kubelet
 from control.kubelet.node.machine import read_cpu, read_memory, read_processes
@@ -25,7 +25,7 @@ SECOND_NS = 10**9
 
 
 @dataclass(frozen=True)
-class Machine:
+class HostUsage:
     """The resource usage of the host."""
 
     name: str
@@ -41,10 +41,10 @@ class Machine:
 
 
 @dataclass(frozen=True)
-class Measured:
+class Measurements:
     """The measurements from which a summary is built."""
 
-    machine: Machine
+    machine: HostUsage
     containers: Iterable[cri.ContainerStats]
     pods: Iterable[cri.PodSandboxStats] = ()
     started: Mapping[str, float] = field(default_factory=dict)
@@ -52,7 +52,7 @@ class Measured:
     volumes: Iterable[VolumeUsage] = ()
 
 
-class Summaries:
+class SummaryProvider:
     """Collects summaries. If the runtime reports no CPU usage rate, it is computed since the last summary."""
 
     def __init__(self, kubelet: Kubelet) -> None:
@@ -66,19 +66,19 @@ class Summaries:
         containers = (await self._runtime.call("ListContainerStats", cri.ListContainerStatsRequest())).stats
         try:
             pods = (await self._runtime.call("ListPodSandboxStats", cri.ListPodSandboxStatsRequest())).stats
-        except RuntimeFailed:  # containerd 1.6 has no statistics of pods
+        except RuntimeCallError:  # containerd 1.6 has no statistics of pods
             pods = ()
         volumes = await self.volumes.read(self._kubelet.workers.values())
-        measured = Measured(self._machine(), containers, pods, self._started(), volumes)
+        measured = Measurements(self._machine(), containers, pods, self._started(), volumes)
         samples = samples_of(measured)
         summary = build(measured, {key: rate_nano_cores(self._before.get(key), now) for key, now in samples.items()})
         self._before = samples
         return summary
 
-    def _machine(self) -> Machine:
+    def _machine(self) -> HostUsage:
         cpu, root = read_cpu(), self._kubelet.services.volumes.root
         booted = time.time() - time.clock_gettime(time.CLOCK_BOOTTIME)
-        return Machine(
+        return HostUsage(
             self._kubelet.services.node.name, booted, cpu.at_ns, cpu.busy_ns, read_memory(), read_processes(),
             os.statvfs(root), read_devices(Path("/proc/net/dev").read_text()),
         )  # fmt: skip
@@ -93,14 +93,14 @@ class Summaries:
         return started
 
 
-def samples_of(measured: Measured) -> dict[str, Sample]:
+def samples_of(measured: Measurements) -> dict[str, Sample]:
     """The CPU time of the node and of each container, by id."""
     stats = {container.attributes.id: container.cpu for container in measured.containers}
     samples = {key: Sample(cpu.usage_core_nano_seconds.value, cpu.timestamp) for key, cpu in stats.items()}
     return {**samples, NODE: Sample(measured.machine.cpu_ns, measured.machine.at_ns)}
 
 
-def build(measured: Measured, rates: Mapping[str, int]) -> Fields:
+def build(measured: Measurements, rates: Mapping[str, int]) -> Fields:
     """The summary. ``rates``: the CPU usage of the node and containers, in nanocores."""
     pods: dict[str, Fields] = {}
     for stats in sorted(measured.containers, key=lambda container: container.attributes.metadata.name):
@@ -129,7 +129,7 @@ def read_devices(text: str) -> tuple[tuple[str, int, int, int, int], ...]:
     return tuple((name, at[0], at[2], at[8], at[10]) for name, at in numbers if name != "lo")
 
 
-def _node(machine: Machine, rates: Mapping[str, int]) -> Fields:
+def _node(machine: HostUsage, rates: Mapping[str, int]) -> Fields:
     at, (free, total), (pids, pids_max) = _time(machine.at_ns), machine.memory, machine.processes
     node: Fields = {
         "nodeName": machine.name,

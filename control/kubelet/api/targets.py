@@ -8,17 +8,17 @@ from pathlib import Path
 from control.kubelet.decisions.config import log_directory
 from control.kubelet.decisions.state import Container
 from control.kubelet.kubelet import Kubelet
-from control.kubelet.logs.logformat import Place, Query
+from control.kubelet.logs.logformat import Position, Query
 from control.kubelet.logs.logs import read_log
 from control.kubelet.worker import PodWorker
 from protos.knarr import stream_pb2 as pb
 
 
-class NotHere(Exception):
+class TargetNotFound(Exception):
     """No such pod or container on this node."""
 
 
-class NotNow(Exception):
+class TargetNotReady(Exception):
     """The container or pod is not in a state that allows the call."""
 
 
@@ -26,26 +26,28 @@ def worker_of(kubelet: Kubelet, namespace: str, name: str) -> PodWorker:
     """The worker of a pod. Raises TargetNotFound."""
     worker = kubelet.find(namespace, name)
     if worker is None:
-        raise NotHere(f'pod "{name}" in namespace "{namespace}" is not on this node')
+        raise TargetNotFound(f'pod "{name}" in namespace "{namespace}" is not on this node')
     return worker
 
 
 def instance(worker: PodWorker, name: str, previous: bool) -> Container:
     """The newest instance of a container, or with ``previous`` the one before it. Raises NotHere, NotNow."""
-    instances = worker.subject.runtime.instances(_default(worker, name)) if worker.subject.runtime is not None else []
+    instances = (
+        worker.subject.runtime.instances(_container_name(worker, name)) if worker.subject.runtime is not None else []
+    )
     position = 1 if previous else 0
     if len(instances) > position:
         return instances[position]
     if previous:
-        raise NotHere(f'previous terminated container "{name}" in pod "{worker.subject.name}" not found')
-    raise NotNow(f'container "{name}" in pod "{worker.subject.name}" is waiting to start')
+        raise TargetNotFound(f'previous terminated container "{name}" in pod "{worker.subject.name}" not found')
+    raise TargetNotReady(f'container "{name}" in pod "{worker.subject.name}" is waiting to start')
 
 
 def running(worker: PodWorker, name: str) -> Container:
     """The running instance of a container. Raises NotHere, NotNow."""
     container = instance(worker, name, previous=False)
     if not container.running:
-        raise NotNow(f'container "{container.name}" in pod "{worker.subject.name}" is not running')
+        raise TargetNotReady(f'container "{container.name}" in pod "{worker.subject.name}" is not running')
     return container
 
 
@@ -53,20 +55,22 @@ def sandbox(worker: PodWorker) -> str:
     """The id of the pod's ready sandbox. Raises NotNow."""
     current = worker.subject.runtime.sandbox if worker.subject.runtime is not None else None
     if current is None:
-        raise NotNow(f"pod {worker.subject.key} is not running")
+        raise TargetNotReady(f"pod {worker.subject.key} is not running")
     return current.id
 
 
-async def read(worker: PodWorker, request: pb.LogRequest, position: Place | None = None) -> AsyncGenerator[bytes, None]:
+async def read(
+    worker: PodWorker, request: pb.LogRequest, position: Position | None = None
+) -> AsyncGenerator[bytes, None]:
     """The part of a container's log that ``request`` selects. ``position`` tracks how far it has been read.
 
     Raises NotHere, NotNow, FileNotFoundError.
     """
-    name = _default(worker, request.target.container)
+    name = _container_name(worker, request.target.container)
     try:
         container = instance(worker, name, request.previous)
         log, container_id = Path(container.log_path), container.id
-    except (NotHere, NotNow):
+    except (TargetNotFound, TargetNotReady):
         if (leftover := _leftover_log(worker, name, request.previous)) is None:
             raise
         log, container_id = leftover, ""
@@ -78,7 +82,7 @@ async def read(worker: PodWorker, request: pb.LogRequest, position: Place | None
         limit_bytes=request.limit_bytes,
         stream=request.stream.lower() if request.stream != "All" else "",
     )
-    async with aclosing(read_log(log, query, lambda: _alive(worker, container_id), position)) as chunks:
+    async with aclosing(read_log(log, query, lambda: _is_alive(worker, container_id), position)) as chunks:
         async for data in chunks:
             yield data
 
@@ -99,19 +103,21 @@ def _leftover_log(worker: PodWorker, name: str, previous: bool) -> Path | None:
         if status.name == name and status.state.HasField("terminated") and status.restartCount >= previous:
             log = Path(log_directory(pod, worker.services.node), name, f"{status.restartCount - previous}.log")
             if not log.exists():
-                raise NotHere(f'container "{name}" in pod "{worker.subject.name}" has exited, and its log was removed')
+                raise TargetNotFound(
+                    f'container "{name}" in pod "{worker.subject.name}" has exited, and its log was removed'
+                )
             return log
     return None
 
 
-def _default(worker: PodWorker, name: str) -> str:
+def _container_name(worker: PodWorker, name: str) -> str:
     pod = worker.subject.pod
     if name or pod is None:
         return name
     return pod.metadata.annotations.get("kubectl.kubernetes.io/default-container") or pod.spec.containers[0].name
 
 
-def _alive(worker: PodWorker, container_id: str) -> bool:
+def _is_alive(worker: PodWorker, container_id: str) -> bool:
     """True while the container may still write to its log."""
     known = worker.subject.runtime.containers if worker.subject.runtime is not None else ()
     return any(container.id == container_id and not container.over for container in known)

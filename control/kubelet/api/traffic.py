@@ -17,7 +17,7 @@ from knarr.linux.netlink import NETLINK_NETFILTER, Netlink
 from protos.cri import runtime_pb2 as cri
 from protos.knarr import node_pb2 as pb
 
-WAITING = {"TCP": "0A", "UDP": "07"}
+LISTENING = {"TCP": "0A", "UDP": "07"}
 """The state of a listening socket, as it appears in /proc/net."""
 CALLERS_MAX = 50
 
@@ -33,7 +33,7 @@ async def process_of(runtime: Runtime, container_id: str) -> int:
 def sockets(pid: int) -> list[pb.Socket]:
     """The sockets that listen in the network of a process. Raises OSError if the process is gone."""
     tables, listening = Path(f"/proc/{pid}/net"), list[pb.Socket]()
-    for protocol in WAITING:
+    for protocol in LISTENING:
         with (tables / protocol.lower()).open() as lines:
             listening += parse_sockets(protocol, lines)
         with suppress(FileNotFoundError), (tables / f"{protocol.lower()}6").open() as lines:  # IPv6 may be off
@@ -45,7 +45,7 @@ def parse_sockets(protocol: str, lines: Iterable[str]) -> Iterator[pb.Socket]:
     """The listening sockets in a table of /proc/net. An address consists of words in host byte order. Pure."""
     for line in lines:
         _, local, _, state, *_ = line.split()
-        if state == WAITING[protocol]:
+        if state == LISTENING[protocol]:
             digits, port = local.split(":")
             words = [int(digits[at : at + 8], 16) for at in range(0, len(digits), 8)]
             address = ip_address(struct.pack(f"={len(words)}I", *words))

@@ -14,7 +14,7 @@ from weakref import WeakValueDictionary
 
 from control.kubelet.cri.keyring import credentials
 from control.kubelet.cri.pullrecords import PullRecords
-from control.kubelet.cri.runtime import Runtime, RuntimeFailed
+from control.kubelet.cri.runtime import Runtime, RuntimeCallError
 from protos.cri import runtime_pb2 as cri
 from protos.k8s import core_v1_pb2 as core
 
@@ -22,14 +22,14 @@ log = logging.getLogger(__name__)
 
 BACKOFF_INITIAL_S, BACKOFF_MAX_S = 10.0, 300.0
 
-Tell = Callable[[str, str, str], None]
+RecordEvent = Callable[[str, str, str], None]
 """(event type, reason, message)"""
 
 
 Fetch = Callable[[str], Awaitable[str]]
 
 
-class ImageProblem(Exception):
+class ImagePullError(Exception):
     """The image is not available now. ``reason``: the container's waiting reason. ``retry_at``: when to try again."""
 
     def __init__(self, reason: str, message: str, retry_at: float) -> None:
@@ -84,7 +84,7 @@ class Images:
         self._pulls: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
 
     async def ensure(
-        self, spec: core.Container, auths: Iterable[cri.AuthConfig], record_event: Tell, backoffs: Backoffs
+        self, spec: core.Container, auths: Iterable[cri.AuthConfig], record_event: RecordEvent, backoffs: Backoffs
     ) -> Image:
         """The image of ``spec``, pulled as its policy requires.
 
@@ -99,13 +99,13 @@ class Images:
         if policy == "Never":
             message = f'Container image "{name}" is not present with pull policy of Never'
             record_event("Warning", "ErrImageNeverPull", message)
-            raise ImageProblem("ErrImageNeverPull", message, self._now() + BACKOFF_INITIAL_S)
+            raise ImagePullError("ErrImageNeverPull", message, self._now() + BACKOFF_INITIAL_S)
         requested_at = self._now()
         async with self._pulls.setdefault(name, asyncio.Lock()):
             return await self._pull(name, policy, auths, record_event, requested_at, backoffs)
 
     async def prefetch(
-        self, spec: core.Container, auths: Iterable[cri.AuthConfig], record_event: Tell, backoffs: Backoffs
+        self, spec: core.Container, auths: Iterable[cri.AuthConfig], record_event: RecordEvent, backoffs: Backoffs
     ) -> None:
         """Pull a missing image before its container needs it, if the policy is IfNotPresent. Raises like ``ensure``."""
         auths = list(auths)
@@ -130,7 +130,7 @@ class Images:
         name: str,
         policy: str,
         auths: list[cri.AuthConfig],
-        record_event: Tell,
+        record_event: RecordEvent,
         requested_at: float,
         backoffs: Backoffs,
     ) -> Image:
@@ -147,18 +147,18 @@ class Images:
             return present
         backoff = backoffs.get(name)
         if backoff is not None and 0 < backoff.until - self._now() <= backoff.delay_s:
-            raise ImageProblem("ErrImagePull", backoff.message, backoff.until)
+            raise ImagePullError("ErrImagePull", backoff.message, backoff.until)
         started = self._now()
         record_event("Normal", "Pulling", f'Pulling image "{name}"')
         try:
             present = await self._pull_and_record(name, auths)
-        except RuntimeFailed as err:
+        except RuntimeCallError as err:
             if err.unavailable:
                 raise
             raise self._record_failure(name, err, record_event, backoffs) from err
         backoffs.pop(name, None)
         if present is None:
-            raise ImageProblem("ErrImagePull", f"{name} was pulled but is missing", self._now() + BACKOFF_INITIAL_S)
+            raise ImagePullError("ErrImagePull", f"{name} was pulled but is missing", self._now() + BACKOFF_INITIAL_S)
         now = self._now()
         record_event(
             "Normal",
@@ -175,7 +175,7 @@ class Images:
             await asyncio.to_thread(records.begin, name)
         try:
             auth = await self._pull_with(name, auths)
-        except RuntimeFailed as err:
+        except RuntimeCallError as err:
             # After an interrupted pull, this one or an earlier one, the image may be here without a record.
             if records is not None and not err.unavailable and (is_first or await self._status(name) is None):
                 records.end(name)
@@ -198,18 +198,20 @@ class Images:
             return auth
 
         for auth in auths[:-1]:
-            with suppress(RuntimeFailed):
+            with suppress(RuntimeCallError):
                 return await pull(auth)
         return await pull(auths[-1] if auths else None)
 
-    def _record_failure(self, name: str, err: RuntimeFailed, record_event: Tell, backoffs: Backoffs) -> ImageProblem:
+    def _record_failure(
+        self, name: str, err: RuntimeCallError, record_event: RecordEvent, backoffs: Backoffs
+    ) -> ImagePullError:
         previous = backoffs.get(name)
         delay = BACKOFF_INITIAL_S if previous is None else min(2 * previous.delay_s, BACKOFF_MAX_S)
         backoff = backoffs[name] = _Backoff(delay, self._now() + delay, str(err))
         record_event("Warning", "Failed", f'Failed to pull image "{name}": {err}')
         record_event("Warning", "Failed", "Error: ErrImagePull")
         log.info("image pull failed", extra={"image": name, "cause": str(err), "retry_s": delay})
-        return ImageProblem("ErrImagePull", backoff.message, backoff.until)
+        return ImagePullError("ErrImagePull", backoff.message, backoff.until)
 
 
 def _image(image: cri.Image) -> Image:
@@ -221,4 +223,4 @@ def _duration(seconds: float) -> str:
     return f"{seconds * 1000:.0f}ms" if seconds < 1 else f"{seconds:.3f}s"
 
 
-__all__ = ["Backoffs", "Image", "ImageProblem", "Images", "credentials", "pull_policy"]
+__all__ = ["Backoffs", "Image", "ImagePullError", "Images", "credentials", "pull_policy"]

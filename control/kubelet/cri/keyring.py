@@ -25,10 +25,10 @@ def credentials(image: str, secrets: Iterable[core.Secret]) -> list[cri.AuthConf
     """The credentials for ``image`` in secrets of type dockerconfigjson or dockercfg, in the order to try them."""
     repository = repository_of(image)
     matching = [
-        (place_of(server), auth)
+        (scope_of(server), auth)
         for secret in secrets
         for server, auth in _entries(secret).items()
-        if matches(place_of(server), repository) or _is_named(place_of(server), image)
+        if matches(scope_of(server), repository) or _is_named(scope_of(server), image)
     ]
     matching.sort(key=lambda row: row[0], reverse=True)  # "quay.io/team" before "quay.io", and that before "*.io"
     distinct = {auth.SerializeToString(deterministic=True): auth for _, auth in matching}
@@ -48,7 +48,7 @@ def repository_of(image: str) -> str:
     return f"{host}/{path}"
 
 
-def place_of(server: str) -> str:
+def scope_of(server: str) -> str:
     """The registry or repository prefix that an entry of a pull secret applies to: ``host[:port][/path]``."""
     host, slash, path = server.strip().removeprefix("https://").removeprefix("http://").partition("/")
     if path.startswith(("v1/", "v2/")) or path in ("v1", "v2"):

@@ -10,9 +10,9 @@ from collections.abc import AsyncIterator
 import grpc
 
 from control.api import meta
-from control.api.nodes import is_ours
+from control.api.nodes import runs_knarr_kubelet
 from control.client import Client, errors
-from control.kubelet.cri.runtime import Runtime, RuntimeFailed
+from control.kubelet.cri.runtime import Runtime, RuntimeCallError
 from knarr.rpc.serving import TLS, open_channel
 from protos.cri import runtime_pb2 as cri
 from protos.k8s import core_v1_pb2 as core
@@ -23,7 +23,7 @@ from protos.knarr.node_pb2_grpc import NodeStub
 log = logging.getLogger(__name__)
 
 
-ANSWER_S = 5.0
+RESPONSE_TIMEOUT_S = 5.0
 """How long a node may take to respond whether it has an image, seconds."""
 
 
@@ -31,7 +31,7 @@ class NotShared(Exception):
     """This node does not have the image, or pulled it from a registry."""
 
 
-async def give(runtime: Runtime, name: str) -> AsyncIterator[bytes]:
+async def export_image(runtime: Runtime, name: str) -> AsyncIterator[bytes]:
     """An archive with an image of this node. Raises NotShared, RuntimeFailed."""
     response = await runtime.call("ImageStatus", cri.ImageStatusRequest(image=cri.ImageSpec(image=name)))
     if not response.HasField("image") or response.image.repo_digests:
@@ -40,7 +40,7 @@ async def give(runtime: Runtime, name: str) -> AsyncIterator[bytes]:
         yield chunk.data
 
 
-class Neighbours:
+class PeerImages:
     """Fetches images for the node ``own`` from the other nodes of the cluster."""
 
     def __init__(self, client: Client, runtime: Runtime, own: str, tls: TLS | None) -> None:
@@ -52,7 +52,7 @@ class Neighbours:
             nodes = (await self._client.list(core.Node)).items
         except errors.ApiError:
             return ""
-        for node in filter(is_ours, nodes):
+        for node in filter(runs_knarr_kubelet, nodes):
             is_other = node.metadata.name != self._own and meta.condition_is(node.status.conditions, "Ready")
             if is_other and await self._copy(node, name):
                 return str(node.metadata.name)
@@ -64,7 +64,7 @@ class Neighbours:
         async with open_channel(f"[{address}]:{port}" if ":" in address else f"{address}:{port}", self._tls) as channel:
             archive = NodeStub(channel).Image(ImageRequest(reference=name))
             try:
-                async with asyncio.timeout(ANSWER_S):
+                async with asyncio.timeout(RESPONSE_TIMEOUT_S):
                     first = await archive.read()
 
                 async def chunks() -> AsyncIterator[images_pb2.Chunk]:
@@ -81,6 +81,6 @@ class Neighbours:
                     log.info("cannot fetch an image from another node", extra=fields)
             except TimeoutError:
                 log.info("another node is not responding", extra={"image": name, "node": node.metadata.name})
-            except RuntimeFailed as err:
+            except RuntimeCallError as err:
                 log.warning("cannot load another node's image", extra={"image": name, "cause": str(err)})
         return False

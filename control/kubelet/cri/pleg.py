@@ -9,7 +9,7 @@ import asyncio
 import logging
 from collections.abc import Callable
 
-from control.kubelet.cri.runtime import Runtime, RuntimeFailed, RuntimeSilent
+from control.kubelet.cri.runtime import Runtime, RuntimeCallError, RuntimeCallUnimplemented
 from control.kubelet.decisions.state import POD_UID
 
 log = logging.getLogger(__name__)
@@ -63,12 +63,12 @@ class Listener:
                         self._on_change(uid)
                     else:
                         self._relist_now.set()
-            except RuntimeSilent:
+            except RuntimeCallUnimplemented:
                 log.info("runtime has no container events, listing instead", extra={"every_s": RELIST_S})
                 self._every_s = RELIST_S
                 self._relist_now.set()
                 return
-            except RuntimeFailed as err:
+            except RuntimeCallError as err:
                 log.log(
                     logging.INFO if self._answers else logging.DEBUG,
                     "container events ended",
@@ -85,7 +85,7 @@ class Listener:
             try:
                 await self._relist()
                 self._set_responding(True)
-            except RuntimeFailed as err:
+            except RuntimeCallError as err:
                 self._set_responding(False)
                 log.debug("runtime is not responding", extra={"cause": str(err)})
             try:

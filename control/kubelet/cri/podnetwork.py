@@ -15,7 +15,7 @@ import shutil
 from pathlib import Path
 from typing import Any
 
-from control.kubelet.cri.runtime import Runtime, RuntimeFailed
+from control.kubelet.cri.runtime import Runtime, RuntimeCallError
 from knarr import containerd
 from knarr.files import replace_file
 from knarr.linux.firewall.kernel import TUNNEL_BYTES, uplink_mtu
@@ -24,7 +24,7 @@ from protos.cri import runtime_pb2 as cri
 log = logging.getLogger(__name__)
 
 NAME = "knarr"
-LOAD_S, LOOK_S = 5.0, 0.05
+LOAD_S, POLL_S = 5.0, 0.05
 """How long a runtime may take to notice the file, and the polling interval, seconds."""
 
 
@@ -57,7 +57,7 @@ class PodNetwork:
         """Write the configuration for a range of addresses, and wait until it is in use. Raises RuntimeFailed,
         OSError."""
         status = await self._status()
-        directory = containerd.configurations_of(status.info)
+        directory = containerd.cni_conf_dir(status.info)
         if directory is None or (is_ready(status) and not (directory / containerd.NETWORK).exists()):
             return
         has_iptables, mtu = shutil.which("iptables") is not None, uplink_mtu() - TUNNEL_BYTES
@@ -71,7 +71,7 @@ class PodNetwork:
         try:
             async with asyncio.timeout(LOAD_S):
                 while not is_ready(await self._status()):  # noqa: ASYNC110 - another process's readiness has no Event
-                    await asyncio.sleep(LOOK_S)
+                    await asyncio.sleep(POLL_S)
         except TimeoutError:
             log.warning("the runtime has not loaded the CNI configuration yet", extra={"file": str(file)})
 
@@ -84,6 +84,6 @@ async def uses_systemd(runtime: Runtime) -> bool:
     """Whether containerd expects systemd cgroup names. Before version 2.0 it only reports that in its settings."""
     try:
         response = await runtime.call("Status", cri.StatusRequest(verbose=True), 10.0)
-    except RuntimeFailed:
+    except RuntimeCallError:
         return False
-    return containerd.wants_systemd(response.info)
+    return containerd.uses_systemd_cgroups(response.info)

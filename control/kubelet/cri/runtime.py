@@ -17,9 +17,9 @@ from control.kubelet.decisions.state import (
     PodRuntime,
     Sandbox,
     container_of,
-    named,
     pod_runtime,
     sandbox_of,
+    with_sandbox_metadata,
 )
 from knarr import containerd
 from knarr.rpc.serving import open_channel
@@ -35,7 +35,7 @@ CALL_TIMEOUT_S = 120.0
 """Limit of a call that should be quick, seconds (Kubernetes' runtime request timeout is two minutes)."""
 
 
-class RuntimeFailed(Exception):
+class RuntimeCallError(Exception):
     """A CRI call failed; the text is the runtime's. Observe the pod again before a retry.
 
     ``missing``: the sandbox, container or image does not exist. ``unavailable``: the runtime did not respond.
@@ -48,12 +48,12 @@ class RuntimeFailed(Exception):
         self.unavailable = code is grpc.StatusCode.UNAVAILABLE
 
 
-class RuntimeSilent(RuntimeFailed):
+class RuntimeCallUnimplemented(RuntimeCallError):
     """The runtime does not implement this call (UNIMPLEMENTED)."""
 
 
-def _wrap_error(call: str, err: grpc.aio.AioRpcError) -> RuntimeFailed:
-    kind = RuntimeSilent if err.code() is grpc.StatusCode.UNIMPLEMENTED else RuntimeFailed
+def _wrap_error(call: str, err: grpc.aio.AioRpcError) -> RuntimeCallError:
+    kind = RuntimeCallUnimplemented if err.code() is grpc.StatusCode.UNIMPLEMENTED else RuntimeCallError
     return kind(call, err.code(), err.details() or "")
 
 
@@ -139,7 +139,7 @@ class Runtime:
             try:
                 await asyncio.to_thread(containerd.load, self.endpoint, archive)
             except OSError as err:
-                raise RuntimeFailed("Load", grpc.StatusCode.UNKNOWN, str(err)) from err
+                raise RuntimeCallError("Load", grpc.StatusCode.UNKNOWN, str(err)) from err
 
     async def version(self) -> cri.VersionResponse:
         """Name and version of the runtime."""
@@ -153,7 +153,7 @@ class Runtime:
         """True if the runtime takes systemd slices as cgroup parents. Without RuntimeConfig it takes cgroupfs paths."""
         try:
             response = await self.call("RuntimeConfig", cri.RuntimeConfigRequest(), 5.0)
-        except RuntimeSilent:
+        except RuntimeCallUnimplemented:
             return False
         return response.HasField("linux") and response.linux.cgroup_driver == cri.SYSTEMD
 
@@ -193,7 +193,7 @@ class Runtime:
         runtime = pod_runtime(uid, _present(sandbox_statuses), _present(container_statuses))
         if sandboxes.items:
             newest = max(sandboxes.items, key=lambda item: item.metadata.attempt)
-            runtime = named(runtime, dict(newest.labels), dict(newest.annotations))
+            runtime = with_sandbox_metadata(runtime, dict(newest.labels), dict(newest.annotations))
         return runtime
 
     async def _sandbox(self, item: cri.PodSandbox) -> Sandbox | None:
@@ -201,7 +201,7 @@ class Runtime:
             return sandbox_of(item, None)
         try:
             response = await self.call("PodSandboxStatus", cri.PodSandboxStatusRequest(pod_sandbox_id=item.id))
-        except RuntimeFailed as err:
+        except RuntimeCallError as err:
             if err.missing:
                 return None
             raise
@@ -213,7 +213,7 @@ class Runtime:
             return container_of(item, known)
         try:
             response = await self.call("ContainerStatus", cri.ContainerStatusRequest(container_id=item.id))
-        except RuntimeFailed as err:
+        except RuntimeCallError as err:
             if err.missing:
                 return None
             raise
@@ -234,7 +234,7 @@ class Runtime:
                 if not self._owner or event.pod_sandbox_status.annotations.get(OWNER) == self._owner:
                     yield event
         except grpc.aio.AioRpcError as err:
-            kind = RuntimeSilent if err.code() is grpc.StatusCode.UNIMPLEMENTED else RuntimeFailed
+            kind = RuntimeCallUnimplemented if err.code() is grpc.StatusCode.UNIMPLEMENTED else RuntimeCallError
             raise kind("GetContainerEvents", err.code(), err.details() or "") from err
         finally:
             stream.cancel()

@@ -15,13 +15,13 @@ from typing import Any, NamedTuple
 from control.api.times import format_micros
 from protos.knarr import insight_pb2 as pb
 
-MOST = 4096
+CALLS_MAX = 4096
 """How many calls are recorded, for all pods together."""
 
 pod_uid: ContextVar[str] = ContextVar("pod_uid", default="")
 """The pod for which the current task works."""
 
-LOOKS = ("List", "Status", "Stats", "Info")
+READ_ONLY = ("List", "Status", "Stats", "Info")
 """Prefixes or suffixes of read-only calls. They are frequent, and not recorded."""
 
 
@@ -38,14 +38,14 @@ class Spans:
     """The recent calls of one kubelet."""
 
     def __init__(self) -> None:
-        self._calls: deque[_Call] = deque(maxlen=MOST)
+        self._calls: deque[_Call] = deque(maxlen=CALLS_MAX)
         self._ids = count(1)
 
     @contextmanager
     def measured(self, name: str, request: Any) -> Iterator[Sequence[tuple[str, str]]]:
         """Record the call that the block makes, if it is for a pod. Yields the metadata to send."""
         uid = pod_uid.get()
-        if not uid or name.startswith(LOOKS) or name.endswith(LOOKS):
+        if not uid or name.startswith(READ_ONLY) or name.endswith(READ_ONLY):
             yield ()
             return
         began, clock, failed = time.time(), time.monotonic(), True

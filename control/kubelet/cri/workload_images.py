@@ -9,7 +9,7 @@ import logging
 from contextlib import aclosing, suppress
 
 from control.client import Client, errors
-from control.kubelet.cri.runtime import Runtime, RuntimeFailed, RuntimeSilent
+from control.kubelet.cri.runtime import Runtime, RuntimeCallError, RuntimeCallUnimplemented
 
 log = logging.getLogger(__name__)
 
@@ -32,13 +32,13 @@ class WorkloadImages:
             while is_supported and not self._client.is_http:
                 try:
                     await self._serve()
-                except* RuntimeSilent:
+                except* RuntimeCallUnimplemented:
                     is_supported = False
-                except* (RuntimeFailed, errors.ApiError) as failed:
+                except* (RuntimeCallError, errors.ApiError) as failed:
                     log.debug("cannot report the images of workloads", extra={"cause": str(failed.exceptions[0])})
                 await asyncio.sleep(RETRY_S)
         except asyncio.CancelledError:
-            with suppress(TimeoutError, RuntimeFailed, errors.ApiError):
+            with suppress(TimeoutError, RuntimeCallError, errors.ApiError):
                 async with asyncio.timeout(LAST_REPORT_S):
                     await self._report()
             raise

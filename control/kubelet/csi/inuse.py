@@ -14,7 +14,7 @@ log = logging.getLogger(__name__)
 RETRY_S = 1.0
 
 
-class InUse:
+class VolumesInUseReporter:
     """Writes the volumes that have a record below ``pods`` to the status of node ``node``."""
 
     def __init__(self, client: Client, node: str, pods: Path, records: str) -> None:

@@ -20,10 +20,10 @@ import grpc
 from control.api import quantity
 from control.api.attachments import attachment_name, needs_attachment
 from control.client import Client, errors
-from control.kubelet.csi.inuse import InUse
-from control.kubelet.csi.ownership import give, group_of, is_ours
+from control.kubelet.csi.inuse import VolumesInUseReporter
+from control.kubelet.csi.ownership import applies_fs_group, group_of, set_volume_ownership
 from control.kubelet.csi.plugins import Driver, Plugins
-from control.kubelet.csi.requests import Wanted, capability, context, grown_claim, token_text, wanted_volumes
+from control.kubelet.csi.requests import VolumeSpec, capability, context, expanded_claim, token_text, volume_specs
 from control.kubelet.decisions.env import ConfigError
 from control.kubelet.storage.mounts import is_mounted
 from control.kubelet.storage.records import read_record, write_record
@@ -36,14 +36,14 @@ from protos.k8s.storage_v1_pb2 import CSIDriver, VolumeAttachment
 
 log = logging.getLogger(__name__)
 
-FOLDER, RECORD, MOUNT = "kubernetes.io~csi", "vol_data.json", "mount"
+CSI_DIR, RECORD, MOUNT = "kubernetes.io~csi", "vol_data.json", "mount"
 """The subdirectory of a pod's volumes for CSI, and the two entries in the directory of each volume."""
 CALL_S = 120.0
-ATTACH_S, LOOK_S = 10.0, 0.25
+ATTACH_S, POLL_S = 10.0, 0.25
 """How long to wait for an attachment before the pod's back-off begins, and the polling interval, seconds."""
 
 
-class DriverFailed(Exception):
+class DriverError(Exception):
     """A driver is missing, or did not unmount a volume."""
 
 
@@ -53,13 +53,13 @@ class Mounter:
     def __init__(self, client: Client, node: str, plugins: Plugins, pods: Path, stages: Path) -> None:
         self._client, self._node, self.plugins = client, node, plugins
         self._pods, self._stages = pods, stages
-        self.in_use = InUse(client, node, pods, f"*/volumes/{FOLDER}/*/{RECORD}")
+        self.in_use = VolumesInUseReporter(client, node, pods, f"*/volumes/{CSI_DIR}/*/{RECORD}")
         self._busy: defaultdict[tuple[str, str], asyncio.Lock] = defaultdict(asyncio.Lock)
         """By driver and handle: held during a mount or unmount, so one pod's unmount cannot race another's mount."""
 
     async def mount(self, pod: core.Pod, claimed: Mapping[str, core.PersistentVolume | None]) -> dict[str, str]:
         """Mount the pod's CSI volumes and return their directories by volume name. Raises ConfigError."""
-        volumes = wanted_volumes(pod, claimed)
+        volumes = volume_specs(pod, claimed)
         if not volumes:
             return {}
         paths = {}
@@ -70,19 +70,19 @@ class Mounter:
 
     async def release(self, uid: str) -> None:
         """Unmount all volumes of a pod without containers. Raises DriverFailed."""
-        for volume_dir in sorted(self._pods.glob(f"{uid}/volumes/{FOLDER}/*")):
+        for volume_dir in sorted(self._pods.glob(f"{uid}/volumes/{CSI_DIR}/*")):
             record = volume_dir / RECORD
             if record.exists():
                 known = json.loads(record.read_text())
                 async with self._busy[known["driverName"], known["volumeHandle"]]:
                     await self._unmount(volume_dir, known["driverName"], known["volumeHandle"])
             volume_dir.rmdir()
-        directory = self._pods / uid / "volumes" / FOLDER
+        directory = self._pods / uid / "volumes" / CSI_DIR
         if directory.exists():
             directory.rmdir()
 
-    async def _mount(self, pod: core.Pod, volume: Wanted) -> Path:
-        volume_dir = self._pods / pod.metadata.uid / "volumes" / FOLDER / volume.name
+    async def _mount(self, pod: core.Pod, volume: VolumeSpec) -> Path:
+        volume_dir = self._pods / pod.metadata.uid / "volumes" / CSI_DIR / volume.name
         target, record = volume_dir / MOUNT, volume_dir / RECORD
         known = read_record(record)
         driver = self.plugins.drivers.get(volume.driver)
@@ -124,18 +124,18 @@ class Mounter:
                         timeout=CALL_S,
                     )  # fmt: skip
                 await self._publish(stub, pod, volume, driver, csi_driver, target, attached)
-        except DriverFailed as err:
+        except DriverError as err:
             raise ConfigError(f"volume {volume.name}: {err}") from err
-        if group is not None and not driver.sets_group and is_ours(csi_driver, volume):
+        if group is not None and not driver.sets_group and applies_fs_group(csi_driver, volume):
             only_if_needed = pod.spec.securityContext.fsGroupChangePolicy == "OnRootMismatch"
-            await asyncio.to_thread(give, target, group, only_if_needed)
+            await asyncio.to_thread(set_volume_ownership, target, group, only_if_needed)
         known["mounted"] = True
         write_record(record, known)
         await self._grow(volume, driver, target, record, known)
         return target
 
     async def _publish(
-        self, stub: NodeStub, pod: core.Pod, volume: Wanted, driver: Driver, csi_driver: CSIDriver, target: Path,
+        self, stub: NodeStub, pod: core.Pod, volume: VolumeSpec, driver: Driver, csi_driver: CSIDriver, target: Path,
         attached: Mapping[str, str],
     ) -> None:  # fmt: skip
         """Call the driver to mount the volume for the pod. Raises ConfigError, AioRpcError."""
@@ -157,7 +157,7 @@ class Mounter:
         )  # fmt: skip
 
     async def _publish_again(
-        self, pod: core.Pod, volume: Wanted, driver: Driver, target: Path, known: Mapping[str, Any]
+        self, pod: core.Pod, volume: VolumeSpec, driver: Driver, target: Path, known: Mapping[str, Any]
     ) -> None:
         """Publish the volume again for a driver with ``requiresRepublish``, for example to pass fresh tokens."""
         try:
@@ -165,10 +165,12 @@ class Mounter:
             attached = await self._attached(volume) if known["attached"] else {}
             async with _driver_stub(driver) as stub:
                 await self._publish(stub, pod, volume, driver, csi_driver, target, attached)
-        except (DriverFailed, ConfigError, errors.ApiError) as err:
+        except (DriverError, ConfigError, errors.ApiError) as err:
             log.warning("cannot republish a volume, will retry", extra={"volume": volume.handle, "cause": str(err)})
 
-    async def _grow(self, volume: Wanted, driver: Driver, target: Path, record: Path, known: Mapping[str, Any]) -> None:
+    async def _grow(
+        self, volume: VolumeSpec, driver: Driver, target: Path, record: Path, known: Mapping[str, Any]
+    ) -> None:
         """Expand the file system to the size of its volume, and write that size to the claim.
 
         The pod can use the volume in any case, so a failure is retried later.
@@ -178,21 +180,21 @@ class Mounter:
         namespace, name = volume.claim
         try:
             claim = await self._client.get(core.PersistentVolumeClaim, name, namespace)
-            if grown := grown_claim(claim, volume.capacity):
+            if grown := expanded_claim(claim, volume.capacity):
                 if driver.grows:
                     await self._expand(volume, driver, target)
                 await self._client.update_status(grown)
             write_record(record, {**known, "size": volume.capacity})
-        except (DriverFailed, ConfigError, errors.ApiError) as err:
+        except (DriverError, ConfigError, errors.ApiError) as err:
             log.warning("cannot expand a volume, will retry", extra={"volume": volume.handle, "cause": str(err)})
 
-    async def _expand(self, volume: Wanted, driver: Driver, target: Path) -> None:
+    async def _expand(self, volume: VolumeSpec, driver: Driver, target: Path) -> None:
         stage = self._stage_of(volume.driver, volume.handle) if driver.stages else ""
         async with _driver_stub(driver) as stub:
             await stub.NodeExpandVolume(
                 csi.NodeExpandVolumeRequest(
                     volume_id=volume.handle, volume_path=str(target), staging_target_path=str(stage),
-                    capacity_range=csi.CapacityRange(required_bytes=quantity.whole(volume.capacity)),
+                    capacity_range=csi.CapacityRange(required_bytes=quantity.ceil_value(volume.capacity)),
                     volume_capability=capability(volume), secrets=await secret_of(self._client, volume.grow_secret),
                 ),
                 timeout=CALL_S,
@@ -201,7 +203,7 @@ class Mounter:
     async def _unmount(self, volume_dir: Path, name: str, handle: str) -> None:
         driver = self.plugins.drivers.get(name)
         if driver is None:
-            raise DriverFailed(f"driver {name} is not registered, so its volume {handle} stays mounted")
+            raise DriverError(f"driver {name} is not registered, so its volume {handle} stays mounted")
         async with _driver_stub(driver) as stub:
             request = csi.NodeUnpublishVolumeRequest(volume_id=handle, target_path=str(volume_dir / MOUNT))
             await stub.NodeUnpublishVolume(request, timeout=CALL_S)
@@ -218,7 +220,7 @@ class Mounter:
 
     def _is_used(self, driver: str, handle: str, excluded: Path) -> bool:
         """Whether another pod of this node has the volume."""
-        records = (path for path in self._pods.glob(f"*/volumes/{FOLDER}/*/{RECORD}") if path.parent != excluded)
+        records = (path for path in self._pods.glob(f"*/volumes/{CSI_DIR}/*/{RECORD}") if path.parent != excluded)
         known = (json.loads(path.read_text()) for path in records)
         return any((record["driverName"], record["volumeHandle"]) == (driver, handle) for record in known)
 
@@ -232,7 +234,7 @@ class Mounter:
         except errors.NotFound:
             return CSIDriver()
 
-    async def _attached(self, volume: Wanted) -> dict[str, str]:
+    async def _attached(self, volume: VolumeSpec) -> dict[str, str]:
         """Wait until the volume is attached to this node, and return the attachment's metadata.
 
         Raises ConfigError.
@@ -250,7 +252,7 @@ class Mounter:
                     f"if driver {volume.driver} attaches no volumes, create its CSIDriver with attachRequired: false"
                 )
                 raise ConfigError(f"volume {volume.name} is not attached to node {self._node}: {cause}")
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(POLL_S)
 
 
 @asynccontextmanager
@@ -260,7 +262,7 @@ async def _driver_stub(driver: Driver) -> AsyncIterator[NodeStub]:
         try:
             yield NodeStub(channel)
         except grpc.aio.AioRpcError as err:
-            raise DriverFailed(f"driver {driver.name}: {err.details()}") from err
+            raise DriverError(f"driver {driver.name}: {err.details()}") from err
 
 
 async def secret_of(client: Client, reference: tuple[str, str] | None) -> dict[str, str]:

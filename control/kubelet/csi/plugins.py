@@ -29,10 +29,10 @@ log = logging.getLogger(__name__)
 CSI_PLUGIN, DEVICE_PLUGIN = "CSIPlugin", "DRAPlugin"
 DEVICE_API = "v1.DRAPlugin"
 """The version of the DRA plugin API that this kubelet supports."""
-LOOK_S = 1.0
+POLL_S = 1.0
 """The interval between two scans of the directory, seconds."""
 TIMEOUT_S = 10.0
-GONE_S = 30.0
+WIPE_DELAY_S = 30.0
 """How long a device driver may be absent, such as for an update, before its devices are deleted, seconds."""
 
 
@@ -77,7 +77,7 @@ class Plugins:
                     await self._register(path, inode)
             if time.monotonic() >= self._wipe_at:
                 await self._delete_stale_slices()
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(POLL_S)
 
     async def _delete_stale_slices(self) -> None:
         """Delete the ResourceSlices of drivers that are gone, so that no pod is scheduled to their devices."""
@@ -92,7 +92,7 @@ class Plugins:
                     await self._client.delete(ResourceSlice, resource_slice.metadata.name)
         except errors.ApiError as err:
             log.info("cannot delete the devices of a driver that is gone, will retry", extra={"cause": err.message})
-            self._wipe_at = time.monotonic() + GONE_S
+            self._wipe_at = time.monotonic() + WIPE_DELAY_S
 
     def _endpoint(self, info: registration.PluginInfo, path: Path) -> str:
         """The socket of the driver that has registered at ``path``."""
@@ -141,7 +141,7 @@ class Plugins:
         _, name = self._known.pop(path)
         if self.device_drivers.pop(name.removeprefix(f"{DEVICE_PLUGIN} "), None) and name.startswith(DEVICE_PLUGIN):
             log.info("device driver is gone", extra={"driver": name})
-            self._wipe_at = time.monotonic() + GONE_S
+            self._wipe_at = time.monotonic() + WIPE_DELAY_S
         if self.drivers.pop(name, None) is not None:
             log.info("storage driver is gone", extra={"driver": name})
             try:

@@ -21,12 +21,12 @@ MODES = {
     "ReadWriteOncePod": Mode.SINGLE_NODE_SINGLE_WRITER,
 }
 POD = "csi.storage.k8s.io/"
-GROWING = ("Resizing", "FileSystemResizePending", "ControllerResizeError", "NodeResizeError")
+RESIZE_CONDITIONS = ("Resizing", "FileSystemResizePending", "ControllerResizeError", "NodeResizeError")
 """The conditions of a claim whose volume is being expanded."""
 
 
 @dataclass(frozen=True)
-class Wanted:
+class VolumeSpec:
     """A volume of a pod that a driver has to mount."""
 
     name: str
@@ -50,7 +50,7 @@ class Wanted:
     """The capacity in the PersistentVolume."""
 
 
-def wanted_volumes(pod: core.Pod, claimed: Mapping[str, core.PersistentVolume | None]) -> list[Wanted]:
+def volume_specs(pod: core.Pod, claimed: Mapping[str, core.PersistentVolume | None]) -> list[VolumeSpec]:
     """The volumes of ``pod`` that drivers mount. ``claimed``: the volumes of its claims, by claim name."""
     volumes = []
     for volume in pod.spec.volumes:
@@ -64,22 +64,22 @@ def wanted_volumes(pod: core.Pod, claimed: Mapping[str, core.PersistentVolume | 
     return volumes
 
 
-def _inline(pod: core.Pod, name: str, source: core.CSIVolumeSource) -> Wanted:
+def _inline(pod: core.Pod, name: str, source: core.CSIVolumeSource) -> VolumeSpec:
     digest = hashlib.sha256(f"{name}{pod.metadata.namespace}{pod.metadata.uid}".encode()).hexdigest()
     secret = source.nodePublishSecretRef.name
-    return Wanted(
+    return VolumeSpec(
         name, source.driver, f"csi-{digest}", source.readOnly, source.fsType, attributes=dict(source.volumeAttributes),
         is_ephemeral=True, publish_secret=(pod.metadata.namespace, secret) if secret else None,
     )  # fmt: skip
 
 
-def _persistent(name: str, volume: core.PersistentVolume, read_only: bool) -> Wanted:
+def _persistent(name: str, volume: core.PersistentVolume, read_only: bool) -> VolumeSpec:
     source = volume.spec.persistentVolumeSource.csi
 
     def secret(reference: core.SecretReference) -> tuple[str, str] | None:
         return (reference.namespace, reference.name) if reference.name else None
 
-    return Wanted(
+    return VolumeSpec(
         name, source.driver, source.volumeHandle, read_only or source.readOnly, source.fsType,
         list(volume.spec.mountOptions), list(volume.spec.accessModes), dict(source.volumeAttributes),
         stage_secret=secret(source.nodeStageSecretRef), publish_secret=secret(source.nodePublishSecretRef),
@@ -88,7 +88,7 @@ def _persistent(name: str, volume: core.PersistentVolume, read_only: bool) -> Wa
     )  # fmt: skip
 
 
-def capability(volume: Wanted, group: int | None = None) -> csi.VolumeCapability:
+def capability(volume: VolumeSpec, group: int | None = None) -> csi.VolumeCapability:
     """The volume's capability, with the widest of its access modes. ``group``: the group that the driver applies."""
     mode = next((MODES[name] for name in reversed(MODES) if name in volume.modes), Mode.SINGLE_NODE_WRITER)
     mount = csi.VolumeCapability.MountVolume(
@@ -97,7 +97,7 @@ def capability(volume: Wanted, group: int | None = None) -> csi.VolumeCapability
     return csi.VolumeCapability(mount=mount, access_mode=Mode(mode=mode))
 
 
-def context(volume: Wanted, pod: core.Pod, with_pod_info: bool) -> dict[str, str]:
+def context(volume: VolumeSpec, pod: core.Pod, with_pod_info: bool) -> dict[str, str]:
     """The volume's attributes. ``with_pod_info`` adds the pod that mounts it (``podInfoOnMount``)."""
     if not with_pod_info:
         return dict(volume.attributes)
@@ -125,9 +125,9 @@ def token_text(tokens: Mapping[str, TokenRequestStatus]) -> dict[str, str]:
     return {f"{POD}serviceAccount.tokens": json.dumps(by_audience, separators=(",", ":"))}
 
 
-def grown_claim(claim: core.PersistentVolumeClaim, capacity: str) -> core.PersistentVolumeClaim | None:
+def expanded_claim(claim: core.PersistentVolumeClaim, capacity: str) -> core.PersistentVolumeClaim | None:
     """The claim of a volume whose file system was expanded to ``capacity``; None if its status already shows that."""
-    if claims.size(claim.status.capacity) >= quantity.whole(capacity):
+    if claims.size(claim.status.capacity) >= quantity.ceil_value(capacity):
         return None
     expanded = core.PersistentVolumeClaim()
     expanded.CopyFrom(claim)
@@ -135,6 +135,6 @@ def grown_claim(claim: core.PersistentVolumeClaim, capacity: str) -> core.Persis
     expanded.status.ClearField("allocatedResourceStatuses")
     expanded.status.ClearField("conditions")
     expanded.status.conditions.extend(
-        condition for condition in claim.status.conditions if condition.type not in GROWING
+        condition for condition in claim.status.conditions if condition.type not in RESIZE_CONDITIONS
     )
     return expanded

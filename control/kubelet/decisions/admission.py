@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 from control.api.podsecurity import SAFE_SYSCTLS
 from control.api.resources import amount, pod_requests
-from control.kubelet.decisions.resize import Refusal
+from control.kubelet.decisions.resize import PendingResize
 from control.kubelet.housekeeping.ranking import is_critical
 from control.scheduler.cache import NodeInfo, record_of
 from control.scheduler.filters import ports
@@ -26,7 +26,7 @@ class Rejection(NamedTuple):
     message: str
 
 
-def unsupported(pod: core.Pod, unsafe_sysctls: Collection[str]) -> Rejection | None:
+def check_supported(pod: core.Pod, unsafe_sysctls: Collection[str]) -> Rejection | None:
     """Why the node rejects ``pod`` regardless of free resources, or None. ``unsafe_sysctls``: the allowed patterns."""
     if pod.metadata.labels.get(OS_LABEL, "linux") != "linux":
         message = f"Failed to admit pod as the `{OS_LABEL}` label doesn't match node label"
@@ -67,9 +67,9 @@ def rejection(pod: core.Pod, others: Iterable[core.Pod], allocatable: Mapping[st
     return None
 
 
-def resize_refusal(pod: core.Pod, others: Iterable[core.Pod], allocatable: Mapping[str, str]) -> Refusal | None:
+def resize_refusal(pod: core.Pod, others: Iterable[core.Pod], allocatable: Mapping[str, str]) -> PendingResize | None:
     """Why the node cannot allocate the resources in a running pod's spec now, or None."""
     if (refusal := rejection(pod, (), allocatable)) is not None:
-        return Refusal("Infeasible", refusal.message)
+        return PendingResize("Infeasible", refusal.message)
     refusal = rejection(pod, others, allocatable)
-    return Refusal("Deferred", refusal.message) if refusal is not None else None
+    return PendingResize("Deferred", refusal.message) if refusal is not None else None

@@ -38,8 +38,8 @@ PROPAGATION = {
     "HostToContainer": cri.PROPAGATION_HOST_TO_CONTAINER,
     "Bidirectional": cri.PROPAGATION_BIDIRECTIONAL,
 }
-HOSTNAME_MAX, FULL_MAX = 63, 64
-ORDERS = "dev.knarr/"
+HOSTNAME_MAX, FQDN_MAX = 63, 64
+RUNTIME_ANNOTATION_PREFIX = "dev.knarr/"
 """Prefix of the annotations that ``ctl container`` sets for runtime features without a CRI field."""
 
 
@@ -145,7 +145,7 @@ def hostname_of(pod: core.Pod) -> str:
     return (pod.spec.hostnameOverride or pod.spec.hostname or pod.metadata.name)[:HOSTNAME_MAX].rstrip("-.")
 
 
-def full_name_of(pod: core.Pod, domain: str) -> str:
+def fqdn_of(pod: core.Pod, domain: str) -> str:
     """The pod's own fully qualified name; "" without ``spec.subdomain``, or with ``spec.hostnameOverride``."""
     name, namespace = pod.spec.subdomain, pod.metadata.namespace
     return f"{hostname_of(pod)}.{name}.{namespace}.svc.{domain}" if name and not pod.spec.hostnameOverride else ""
@@ -153,9 +153,9 @@ def full_name_of(pod: core.Pod, domain: str) -> str:
 
 def kernel_hostname_of(pod: core.Pod, domain: str) -> str:
     """The hostname that the pod's processes see. Raises ConfigError if it is too long for the kernel."""
-    name = (full_name_of(pod, domain) if pod.spec.setHostnameAsFQDN else "") or hostname_of(pod)
-    if len(name) > FULL_MAX:
-        raise ConfigError(f"setHostnameAsFQDN: {name} has {len(name)} characters, but the kernel allows {FULL_MAX}")
+    name = (fqdn_of(pod, domain) if pod.spec.setHostnameAsFQDN else "") or hostname_of(pod)
+    if len(name) > FQDN_MAX:
+        raise ConfigError(f"setHostnameAsFQDN: {name} has {len(name)} characters, but the kernel allows {FQDN_MAX}")
     return name
 
 
@@ -189,7 +189,11 @@ def sandbox_config(
 
 def _annotations_for_runtime(pod: core.Pod) -> dict[str, str]:
     """The pod's annotations without those that control knarr's runtime, which a pod's author must not set."""
-    return {name: value for name, value in pod.metadata.annotations.items() if not name.startswith(ORDERS)}
+    return {
+        name: value
+        for name, value in pod.metadata.annotations.items()
+        if not name.startswith(RUNTIME_ANNOTATION_PREFIX)
+    }
 
 
 def _pod_labels(pod: core.Pod) -> dict[str, str]:
@@ -407,10 +411,10 @@ def volume_path(mount: core.VolumeMount, volumes: Mapping[str, str]) -> str:
 
 
 def _is_readonly(volume: core.Volume) -> bool:
-    return made_of_objects(volume) or volume.volumeSource.persistentVolumeClaim.readOnly
+    return is_projected(volume) or volume.volumeSource.persistentVolumeClaim.readOnly
 
 
-def made_of_objects(volume: core.Volume) -> bool:
+def is_projected(volume: core.Volume) -> bool:
     """True if the kubelet writes the volume's files. Containers get such volumes read-only, as in Kubernetes:
     otherwise a container could change the links in them and redirect the kubelet's writes (CVE-2017-1002102)."""
     return any(volume.volumeSource.HasField(kind) for kind in ("configMap", "secret", "downwardAPI", "projected"))

@@ -76,11 +76,11 @@ def expand(text: str, variables: Mapping[str, str | bytes]) -> str:
 def _env_from(namespace: str, source: core.EnvFromSource, sources: Sources) -> dict[str, str | bytes]:
     if source.HasField("configMapRef"):
         name, optional = source.configMapRef.localObjectReference.name, source.configMapRef.optional
-        config_map = _needed(sources.config_maps, "configmap", name, optional)
+        config_map = _require(sources.config_maps, "configmap", name, optional)
         data: dict[str, str | bytes] = dict(config_map.data) if config_map is not None else {}
     else:
         name, optional = source.secretRef.localObjectReference.name, source.secretRef.optional
-        secret = _needed(sources.secrets, "secret", name, optional)
+        secret = _require(sources.secrets, "secret", name, optional)
         data = {**secret.data} if secret is not None else {}
     return {source.prefix + key: value for key, value in data.items()}
 
@@ -97,7 +97,7 @@ def _value(
         return resource_value(pod, spec, source.resourceFieldRef, sources.allocatable)
     if source.HasField("configMapKeyRef"):
         ref = source.configMapKeyRef
-        config_map = _needed(sources.config_maps, "configmap", ref.localObjectReference.name, ref.optional)
+        config_map = _require(sources.config_maps, "configmap", ref.localObjectReference.name, ref.optional)
         return _key(
             config_map.data if config_map is not None else {},
             ref.key,
@@ -108,7 +108,7 @@ def _value(
         )
     if source.HasField("secretKeyRef"):
         secret_ref = source.secretKeyRef
-        secret = _needed(sources.secrets, "secret", secret_ref.localObjectReference.name, secret_ref.optional)
+        secret = _require(sources.secrets, "secret", secret_ref.localObjectReference.name, secret_ref.optional)
         return _key(
             secret.data if secret is not None else {},
             secret_ref.key,
@@ -139,7 +139,7 @@ def _file_key(ref: core.FileKeySelector, sources: Sources) -> bytes | None:
     return value or None
 
 
-def _needed(objects: Mapping[str, T | None], kind: str, name: str, optional: bool) -> T | None:
+def _require(objects: Mapping[str, T | None], kind: str, name: str, optional: bool) -> T | None:
     value = objects.get(name)
     if value is None and not optional:
         raise ConfigError(f'{kind} "{name}" not found')

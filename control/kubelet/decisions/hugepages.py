@@ -13,7 +13,7 @@ PREFIX, MEDIUM = "hugepages-", "HugePages"
 """The resource ``hugepages-2Mi``, and the medium ``HugePages-2Mi`` of an emptyDir."""
 
 
-class NoHugePages(ValueError):
+class HugePageSizeError(ValueError):
     """The pod does not specify the huge page size of a volume."""
 
 
@@ -31,7 +31,7 @@ def limits(pod: core.Pod, spec: core.Container | None, sizes: tuple[str, ...]) -
     amounts = {**pod.spec.resources.limits, **(spec.resources.limits if spec is not None else {})}
     requested = {name.removeprefix(PREFIX): amounts[name].string for name in amounts if name.startswith(PREFIX)}
     return [
-        cri.HugepageLimit(page_size=cgroup_size(size), limit=quantity.whole(requested.get(size, "0")))
+        cri.HugepageLimit(page_size=cgroup_size(size), limit=quantity.ceil_value(requested.get(size, "0")))
         for size in dict.fromkeys([*sizes, *requested])
     ]
 
@@ -51,12 +51,12 @@ def page_bytes(pod: core.Pod, medium: str) -> int:
     if medium != MEDIUM:
         size = medium.removeprefix(f"{MEDIUM}-")
         if PREFIX + size not in requested:
-            raise NoHugePages(f"medium {medium} needs a container that requests {PREFIX}{size}")
-        return quantity.whole(size)
+            raise HugePageSizeError(f"medium {medium} needs a container that requests {PREFIX}{size}")
+        return quantity.ceil_value(size)
     if len(requested) != 1:
         which = "none" if not requested else ", ".join(sorted(requested))
-        raise NoHugePages(f"medium HugePages needs containers that request one page size; they request {which}")
-    return quantity.whole(requested.pop().removeprefix(PREFIX))
+        raise HugePageSizeError(f"medium HugePages needs containers that request one page size; they request {which}")
+    return quantity.ceil_value(requested.pop().removeprefix(PREFIX))
 
 
 def limits_hugepages(root: Path = Path("/sys/fs/cgroup")) -> bool:

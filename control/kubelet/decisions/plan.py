@@ -26,7 +26,7 @@ from control.kubelet.decisions.actions import (
     StopSandbox,
 )
 from control.kubelet.decisions.qos import limits_of, pod_limits_of
-from control.kubelet.decisions.resize import Refusal, applied, in_effect, needs_restart, pod_needs_resize
+from control.kubelet.decisions.resize import PendingResize, applied_limits, in_effect, needs_restart, pod_needs_resize
 from control.kubelet.decisions.restart import (
     CYCLE_MIN_S,
     Restarts,
@@ -44,7 +44,7 @@ EVICTED = "Evicted"
 
 
 @dataclass(frozen=True)
-class Probed:
+class ProbeState:
     """The probe results of one running container. ``failed``: the kind of probe that requires a restart, or ""."""
 
     ready: bool = True
@@ -88,11 +88,11 @@ class View:
     besides the newest one, for their logs and lastState (-1: all); ``kept_s``: for how many seconds at least.
     """
 
-    probes: Mapping[str, Probed] = field(default_factory=dict)
+    probes: Mapping[str, ProbeState] = field(default_factory=dict)
     failures: Mapping[str, Failure] = field(default_factory=dict)
     eviction: Eviction | None = None
     discard: bool = False
-    refusal: Refusal | None = None
+    refusal: PendingResize | None = None
     """Why the node does not allocate the resources in the pod's spec."""
     resize_error: str = ""
     """Why the runtime failed to resize the pod."""
@@ -105,9 +105,9 @@ class View:
     kept: int = 1
     kept_s: float = 0.0
 
-    def probed(self, container: Container) -> Probed:
+    def probed(self, container: Container) -> ProbeState:
         """The probe results of ``container``; a container without probes is started and ready."""
-        return self.probes.get(container.id, Probed())
+        return self.probes.get(container.id, ProbeState())
 
 
 @dataclass(frozen=True)
@@ -124,20 +124,20 @@ def plan_pod(pod: core.Pod | None, runtime: PodRuntime, view: View, now: float) 
         return _plan_removal(runtime, runtime.grace_s)
     if pod.metadata.HasField("deletionTimestamp"):
         return _plan_deletion(pod, runtime, now)
-    if over(pod) or deadline_passed(pod, now) or view.eviction is not None:
+    if is_terminal(pod) or deadline_passed(pod, now) or view.eviction is not None:
         return _plan_termination(pod, runtime, view)
     return _Planner(pod, runtime, view, now).plan()
 
 
-def over(pod: core.Pod) -> bool:
+def is_terminal(pod: core.Pod) -> bool:
     """True if the pod's phase is final (Succeeded or Failed)."""
     return pod.status.phase in ("Succeeded", "Failed")
 
 
-def keeps_nothing(pod: core.Pod, view: View) -> bool:
+def should_discard(pod: core.Pod, view: View) -> bool:
     """True if the pod's logs and files are to be removed as soon as it terminates: it was evicted, or disk is low."""
-    evicted = view.eviction is not None or (over(pod) and pod.status.reason == EVICTED)
-    return evicted or (over(pod) and view.discard)
+    evicted = view.eviction is not None or (is_terminal(pod) and pod.status.reason == EVICTED)
+    return evicted or (is_terminal(pod) and view.discard)
 
 
 def deadline_passed(pod: core.Pod, now: float) -> bool:
@@ -191,7 +191,7 @@ def _plan_termination(pod: core.Pod, runtime: PodRuntime, view: View) -> Plan:
     grace_s = grace_of(pod) if view.eviction is None else view.eviction.grace_s
     if stops := _stop_all(pod, runtime, grace_s):
         return Plan(stops)
-    if keeps_nothing(pod, view):
+    if should_discard(pod, view):
         return Plan(tuple(RemoveSandbox(sandbox.id) for sandbox in runtime.sandboxes))
     return Plan(tuple(StopSandbox(sandbox.id) for sandbox in runtime.sandboxes if sandbox.ready))
 
@@ -233,7 +233,7 @@ class _Planner:
 
     def _add_ephemeral(self) -> None:
         """Start ephemeral containers once, as soon as the sandbox is ready."""
-        for spec in ephemeral(self.pod):
+        for spec in ephemeral_specs(self.pod):
             newest = self.runtime.newest(spec.name)
             if newest is None or newest.state is State.CREATED:
                 self._advance(spec)
@@ -303,7 +303,7 @@ class _Planner:
             self._resize(spec, container)
 
     def _resize(self, spec: core.Container, container: Container) -> None:
-        limits = applied(self.pod, spec, container, self.view.resized)
+        limits = applied_limits(self.pod, spec, container, self.view.resized)
         if needs_restart(self.pod, spec, limits):
             self._replace(container, f"Container {spec.name} resize requires restart")
         elif not in_effect(self.pod, spec, limits) and not self.is_resizing_pod:
@@ -353,7 +353,7 @@ def spec_hash(spec: core.Container) -> str:
     return sha256(f"{spec.name}\0{spec.image}".encode()).hexdigest()[:8]
 
 
-def ephemeral(pod: core.Pod) -> list[core.Container]:
+def ephemeral_specs(pod: core.Pod) -> list[core.Container]:
     """The ephemeral containers as ordinary container specs, with restartPolicy Never."""
     specs = []
     for added in pod.spec.ephemeralContainers:
@@ -365,4 +365,4 @@ def ephemeral(pod: core.Pod) -> list[core.Container]:
 
 def specs(pod: core.Pod) -> Iterable[core.Container]:
     """Every container of the pod, init containers first."""
-    return [*pod.spec.initContainers, *pod.spec.containers, *ephemeral(pod)]
+    return [*pod.spec.initContainers, *pod.spec.containers, *ephemeral_specs(pod)]

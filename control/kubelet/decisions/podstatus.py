@@ -8,9 +8,9 @@ from collections.abc import Iterable
 
 from control.api.resources import pod_requests
 from control.api.restarts import can_restart_all, should_restart
-from control.kubelet.decisions.plan import EVICTED, Failure, View, deadline_passed, ephemeral, over
+from control.kubelet.decisions.plan import EVICTED, Failure, View, deadline_passed, ephemeral_specs, is_terminal
 from control.kubelet.decisions.qos import qos_class
-from control.kubelet.decisions.resize import applied, in_effect, pod_needs_resize, quantities, total_resources
+from control.kubelet.decisions.resize import applied_limits, in_effect, pod_needs_resize, quantities, total_resources
 from control.kubelet.decisions.restart import Restarts, is_backing_off, is_sidecar
 from control.kubelet.decisions.state import Container, PodRuntime, State
 from protos.k8s import core_v1_pb2 as core
@@ -44,7 +44,7 @@ class _Status:
         self.host_ip, self.runtime_name = host_ip, runtime_name
         self.old = pod.status
         is_deleted = pod.metadata.HasField("deletionTimestamp")
-        is_stopped = is_deleted or over(pod) or view.eviction is not None or deadline_passed(pod, now)
+        is_stopped = is_deleted or is_terminal(pod) or view.eviction is not None or deadline_passed(pod, now)
         self.restarts = Restarts(pod, runtime, view.replaced, is_stopped)
         self.is_ending = is_stopped or self.restarts.init_failed()
 
@@ -72,7 +72,7 @@ class _Status:
             self._container(spec, self.old.containerStatuses) for spec in self.pod.spec.containers
         )
         status.ephemeralContainerStatuses.extend(
-            self._container(spec, self.old.ephemeralContainerStatuses) for spec in ephemeral(self.pod)
+            self._container(spec, self.old.ephemeralContainerStatuses) for spec in ephemeral_specs(self.pod)
         )
 
     def _pod_resources(self, status: core.PodStatus) -> None:
@@ -170,7 +170,7 @@ class _Status:
         status.resources.CopyFrom(spec.resources if before is None or is_done else before.resources)
 
     def _has_desired_limits(self, spec: core.Container, container: Container) -> bool:
-        limits = applied(self.pod, spec, container, self.view.resized)
+        limits = applied_limits(self.pod, spec, container, self.view.resized)
         return not container.running or in_effect(self.pod, spec, limits)
 
     def _ready(self, spec: core.Container, newest: Container, init: bool) -> bool:
@@ -277,7 +277,7 @@ class _Status:
     def _stamp(self, condition: core.PodCondition) -> core.PodCondition:
         if self.pod.metadata.HasField("generation"):
             condition.observedGeneration = self.pod.metadata.generation
-        return stamped(condition, self.old.conditions, self.now)
+        return with_transition_time(condition, self.old.conditions, self.now)
 
     def _restarting(self, status: core.PodStatus) -> core.PodCondition:
         condition = core.PodCondition(type="AllContainersRestarting", status="False")
@@ -385,7 +385,9 @@ def crash_loop(pod: core.Pod, name: str, container: Container) -> core.Container
     )
 
 
-def stamped(condition: core.PodCondition, old: Iterable[core.PodCondition], now: float) -> core.PodCondition:
+def with_transition_time(
+    condition: core.PodCondition, old: Iterable[core.PodCondition], now: float
+) -> core.PodCondition:
     """``condition`` with lastTransitionTime: unchanged while the status is the same, else ``now``."""
     before = next((entry for entry in old if entry.type == condition.type), None)
     if before is not None and before.status == condition.status and before.HasField("lastTransitionTime"):

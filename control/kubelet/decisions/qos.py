@@ -26,7 +26,7 @@ PODS = "kubepods"
 TIERS = {"Burstable": "burstable", "BestEffort": "besteffort"}
 
 milli = lru_cache(4096)(quantity.milli)
-whole = lru_cache(4096)(quantity.whole)
+whole = lru_cache(4096)(quantity.ceil_value)
 
 
 def container_resources(pod: core.Pod, spec: core.Container, memory_capacity: int) -> cri.LinuxContainerResources:

@@ -18,14 +18,16 @@ FIELD_RESOURCES = ("cpu", "cpu", "memory")
 """The resource of each field of ``Limits``."""
 
 
-class Refusal(NamedTuple):
+class PendingResize(NamedTuple):
     """Why a resize has to wait. ``reason``: Infeasible, or Deferred until other pods have gone."""
 
     reason: str
     message: str
 
 
-def applied(pod: core.Pod, spec: core.Container, container: Container, resized: Mapping[str, Limits]) -> Limits | None:
+def applied_limits(
+    pod: core.Pod, spec: core.Container, container: Container, resized: Mapping[str, Limits]
+) -> Limits | None:
     """The limits that the kubelet set for a container in its last resize, or else when it created the container.
 
     The runtime may report different ones, since its plugins can change them. ``resized``: the resizes since the kubelet
@@ -95,7 +97,7 @@ def quantities(values: Amounts) -> dict[str, Quantity]:
     return {name: Quantity(string=quantity.canonical(text_of(name, value))) for name, value in values.items()}
 
 
-def grows(pod: core.Pod) -> bool:
+def requests_more(pod: core.Pod) -> bool:
     """Whether the pod or one of its containers requests more than is allocated according to its status."""
     if has_pod_level(pod) and pod.status.allocatedResources:
         requested, allocated = pod_requests(pod), amounts(pod.status.allocatedResources)
@@ -110,7 +112,7 @@ def grows(pod: core.Pod) -> bool:
     return False
 
 
-def allotted(pod: core.Pod, spec: core.Container) -> core.Container:
+def with_actual_resources(pod: core.Pod, spec: core.Container) -> core.Container:
     """``spec`` with the container's actual resources, for a start while its resize is pending."""
     status = _status(pod, spec.name)
     if status is None or not status.HasField("resources"):
@@ -121,7 +123,7 @@ def allotted(pod: core.Pod, spec: core.Container) -> core.Container:
     return result
 
 
-def allotted_pod(pod: core.Pod) -> core.Pod:
+def with_actual_pod_resources(pod: core.Pod) -> core.Pod:
     """``pod`` with its actual pod-level resources, for a start while its resize is pending."""
     if not has_pod_level(pod) or not pod.status.HasField("resources"):
         return pod

@@ -188,7 +188,7 @@ def pod_runtime(uid: str, sandboxes: Iterable[Sandbox], containers: Iterable[Con
     )
 
 
-def named(runtime: PodRuntime, labels: "dict[str, str]", annotations: "dict[str, str]") -> PodRuntime:
+def with_sandbox_metadata(runtime: PodRuntime, labels: "dict[str, str]", annotations: "dict[str, str]") -> PodRuntime:
     """``runtime`` with the pod's name, namespace and grace period from its sandbox's labels and annotations."""
     return replace(
         runtime,

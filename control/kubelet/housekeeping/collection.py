@@ -12,7 +12,7 @@ from control.kubelet.housekeeping.settings import ImagePolicy
 
 
 @dataclass(frozen=True)
-class Stored:
+class StoredImage:
     """An image of the runtime."""
 
     id: str
@@ -32,22 +32,26 @@ class Record:
 Records = Mapping[str, Record]
 
 
-def look(records: Records, images: Iterable[Stored], used: Collection[str], now: float) -> dict[str, Record]:
+def update_records(
+    records: Records, images: Iterable[StoredImage], used: Collection[str], now: float
+) -> dict[str, Record]:
     """The updated records for the ``images`` present at ``now``, of which ``used`` are in use."""
     known = {image.id: records.get(image.id, Record(now)) for image in images}
     return {key: Record(record.first_seen, now) if key in used else record for key, record in known.items()}
 
 
 def candidates(
-    records: Records, images: Iterable[Stored], used: Collection[str], policy: ImagePolicy, now: float
-) -> list[Stored]:
+    records: Records, images: Iterable[StoredImage], used: Collection[str], policy: ImagePolicy, now: float
+) -> list[StoredImage]:
     """The images that may be removed, the least recently used first."""
     free = [image for image in images if image.id not in used and not image.pinned]
     old = [image for image in free if now - records[image.id].first_seen >= policy.age_min_s]
     return sorted(old, key=lambda image: (records[image.id].last_used, records[image.id].first_seen, image.id))
 
 
-def outdated(records: Records, images: Iterable[Stored], policy: ImagePolicy, now: float, began: float) -> list[Stored]:
+def outdated(
+    records: Records, images: Iterable[StoredImage], policy: ImagePolicy, now: float, began: float
+) -> list[StoredImage]:
     """The candidates that were unused for the maximum age; none until the kubelet has run for that long."""
     if not policy.age_max_s or now - began <= policy.age_max_s:
         return []
@@ -59,7 +63,7 @@ def used_percent(level: Level) -> int:
     return 100 - level.available * 100 // max(level.capacity, 1)
 
 
-def free_wanted(policy: ImagePolicy, level: Level) -> int:
+def target_free_bytes(policy: ImagePolicy, level: Level) -> int:
     """How many bytes must be free after the collection; 0 if no collection is due."""
     if policy.high_percent >= 100 or used_percent(level) < policy.high_percent:
         return 0

@@ -9,16 +9,16 @@ import logging
 import time
 from collections.abc import Callable, Mapping
 
-from control.kubelet.cri.runtime import RuntimeFailed
+from control.kubelet.cri.runtime import RuntimeCallError
 from control.kubelet.decisions.plan import Eviction, grace_of
-from control.kubelet.housekeeping.collector import Collector, Warn
-from control.kubelet.housekeeping.gauge import Gauge
-from control.kubelet.housekeeping.meter import Meter
-from control.kubelet.housekeeping.pressure import Levels, State, judge, met
+from control.kubelet.housekeeping.collector import ImageCollector, Warn
+from control.kubelet.housekeeping.gauge import SignalReader
+from control.kubelet.housekeeping.meter import UsageMeter
+from control.kubelet.housekeeping.pressure import Levels, State, evaluate, thresholds_met
 from control.kubelet.housekeeping.ranking import (
     Disks,
     eviction_message,
-    excess,
+    exceeded_limit,
     is_critical,
     limits_storage,
     rank,
@@ -29,7 +29,7 @@ from control.kubelet.worker import PodWorker
 
 log = logging.getLogger(__name__)
 
-EVERY_S = 10.0
+INTERVAL_S = 10.0
 """Interval between two checks, seconds."""
 CLEANUP_S = 30.0
 """How long to wait for an evicted pod to terminate before the next check, seconds."""
@@ -43,9 +43,9 @@ class Evictor:
     def __init__(
         self,
         workers: Mapping[str, PodWorker],
-        gauge: Gauge,
-        meter: Meter,
-        collector: Collector,
+        gauge: SignalReader,
+        meter: UsageMeter,
+        collector: ImageCollector,
         policy: EvictionPolicy,
         warn: Warn,
         changed: Callable[[frozenset[str]], None],
@@ -66,10 +66,10 @@ class Evictor:
             evicted = None
             try:
                 evicted = await self.look()
-            except (RuntimeFailed, OSError) as err:
+            except (RuntimeCallError, OSError) as err:
                 log.info("cannot relieve resource pressure", extra={"cause": str(err)})
             if evicted is None:
-                await asyncio.sleep(EVERY_S)
+                await asyncio.sleep(INTERVAL_S)
             else:
                 await _wait_for_cleanup([evicted])
 
@@ -77,7 +77,7 @@ class Evictor:
         """Check once and relieve the most urgent shortage; returns the evicted pod. Raises RuntimeCallError."""
         await self._gauge.find_images()
         levels = await asyncio.to_thread(self._gauge.read)
-        verdict = judge(self._policy, levels, self._state, time.time())
+        verdict = evaluate(self._policy, levels, self._state, time.time())
         self._state = verdict.state
         if verdict.conditions != self.pressures:
             self.pressures = verdict.conditions
@@ -107,7 +107,7 @@ class Evictor:
         await _wait_for_cleanup(terminated)
         await self._collector.remove_unused()
         levels = await asyncio.to_thread(self._gauge.read)
-        return not met(self._policy.thresholds, levels, relieved=True)
+        return not thresholds_met(self._policy.thresholds, levels, relieved=True)
 
     async def _evict(self, threshold: Threshold, levels: Levels) -> PodWorker | None:
         active = [worker for worker in self._workers.values() if worker.is_active]
@@ -127,15 +127,15 @@ class Evictor:
 
     async def _watch_limits(self) -> None:
         while True:
-            await asyncio.sleep(EVERY_S)
+            await asyncio.sleep(INTERVAL_S)
             started = time.monotonic()
             try:
-                await self.look_at_limits()
-            except (RuntimeFailed, OSError) as err:
+                await self.check_limits()
+            except (RuntimeCallError, OSError) as err:
                 log.info("cannot measure disk usage of pods", extra={"cause": str(err)})
-            await asyncio.sleep(max(LIMITS_SHARE * (time.monotonic() - started) - EVERY_S, 0))
+            await asyncio.sleep(max(LIMITS_SHARE * (time.monotonic() - started) - INTERVAL_S, 0))
 
-    async def look_at_limits(self) -> None:
+    async def check_limits(self) -> None:
         """Evict the pods that exceed their own limits. Measures only pods with limits. Raises RuntimeCallError."""
         limited = [
             worker
@@ -149,7 +149,7 @@ class Evictor:
             pod = worker.subject.pod
             if pod is None or not worker.is_active or is_critical(pod) or worker.uid not in usage:
                 continue
-            if message := excess(pod, usage[worker.uid], Disks(self._gauge.has_image_disk)):
+            if message := exceeded_limit(pod, usage[worker.uid], Disks(self._gauge.has_image_disk)):
                 worker.evict(Eviction(message))
 
 

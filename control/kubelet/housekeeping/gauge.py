@@ -5,7 +5,7 @@ import os
 from collections.abc import Iterator
 from pathlib import Path
 
-from control.kubelet.cri.runtime import Runtime, RuntimeFailed
+from control.kubelet.cri.runtime import Runtime, RuntimeCallError
 from control.kubelet.housekeeping.pressure import Level
 from control.kubelet.node.machine import read_memory, read_processes
 from protos.cri import runtime_pb2 as cri
@@ -13,7 +13,7 @@ from protos.cri import runtime_pb2 as cri
 log = logging.getLogger(__name__)
 
 
-class Gauge:
+class SignalReader:
     """Reads the levels. ``root`` is a directory on nodefs. The directory on imagefs comes from the runtime."""
 
     def __init__(self, runtime: Runtime, root: Path) -> None:
@@ -26,7 +26,7 @@ class Gauge:
             return
         try:
             response = await self._runtime.call("ImageFsInfo", cri.ImageFsInfoRequest())
-        except RuntimeFailed as err:
+        except RuntimeCallError as err:
             log.info("cannot get the image directory from the runtime", extra={"cause": str(err)})
             return
         paths = [

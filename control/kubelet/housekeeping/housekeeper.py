@@ -4,10 +4,10 @@ import asyncio
 from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 
-from control.kubelet.housekeeping.collector import Collector
+from control.kubelet.housekeeping.collector import ImageCollector
 from control.kubelet.housekeeping.evictor import Evictor
-from control.kubelet.housekeeping.gauge import Gauge
-from control.kubelet.housekeeping.meter import Meter
+from control.kubelet.housekeeping.gauge import SignalReader
+from control.kubelet.housekeeping.meter import UsageMeter
 from control.kubelet.housekeeping.podlogs import link_log, link_name
 from control.kubelet.housekeeping.rotator import Rotator, RunningLog
 from control.kubelet.housekeeping.settings import Settings
@@ -16,14 +16,14 @@ from control.kubelet.services import Services
 from control.kubelet.worker import PodWorker
 from protos.k8s import core_v1_pb2 as core
 
-CHANGES = {
+TRANSITION_REASONS = {
     MEMORY: ("NodeHasSufficientMemory", "NodeHasInsufficientMemory"),
     DISK: ("NodeHasNoDiskPressure", "NodeHasDiskPressure"),
     PIDS: ("NodeHasSufficientPID", "NodeHasInsufficientPID"),
 }
 """The event reasons for a condition that turns false, and for one that turns true."""
 
-ENDED_EVERY_S = 60.0
+CONTAINER_GC_INTERVAL_S = 60.0
 """Interval between two counts of exited containers, seconds; used only if their number is limited."""
 
 
@@ -39,10 +39,10 @@ class Housekeeper:
         self._node.metadata.name = self._node.metadata.uid = services.node.name  # as in Kubernetes' events
         self._linked: set[str] = set()
         self._exited_max = settings.dead.total
-        gauge = Gauge(runtime, volumes)
-        meter = Meter(runtime, volumes, services.node.cgroup_root)
+        gauge = SignalReader(runtime, volumes)
+        meter = UsageMeter(runtime, volumes, services.node.cgroup_root)
         self.rotator = Rotator(runtime, settings.logs, self._running_logs)
-        self.collector = Collector(runtime, gauge, settings.images, self._warn)
+        self.collector = ImageCollector(runtime, gauge, settings.images, self._warn)
         self.evictor = Evictor(
             workers, gauge, meter, self.collector, settings.eviction, self._warn, self._report_pressures
         )
@@ -64,7 +64,7 @@ class Housekeeper:
     async def _collect_containers(self) -> None:
         """Limit the number of exited containers: remove those of the pods that terminated first, with their logs."""
         while self._exited_max >= 0:
-            await asyncio.sleep(ENDED_EVERY_S)
+            await asyncio.sleep(CONTAINER_GC_INTERVAL_S)
             known = [
                 runtime for pod_worker in self._workers.values() if (runtime := pod_worker.subject.runtime) is not None
             ]
@@ -99,7 +99,7 @@ class Housekeeper:
     def _report_pressures(self, pressures: frozenset[str]) -> None:
         name = self._services.node.name
         for condition in sorted(pressures ^ self._reported):
-            reason = CHANGES[condition][condition in pressures]
+            reason = TRANSITION_REASONS[condition][condition in pressures]
             self._services.recorder.normal(self._node, reason, f"Node {name} status is now: {reason}")
         self._reported = pressures
         self._changed()

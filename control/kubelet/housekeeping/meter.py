@@ -17,21 +17,21 @@ from control.kubelet.cri.runtime import Runtime
 from control.kubelet.decisions import qos
 from control.kubelet.decisions.state import CONTAINER_NAME, POD_UID
 from control.kubelet.housekeeping.usage import ContainerUsage, PodUsage, Space
-from control.kubelet.services import Subject
+from control.kubelet.services import PodState
 from protos.cri import runtime_pb2 as cri
 from protos.k8s import core_v1_pb2 as core
 
 log = logging.getLogger(__name__)
 
 
-class Meter:
+class UsageMeter:
     """Measures the usage of pods. ``measure`` raises RuntimeCallError."""
 
     def __init__(self, runtime: Runtime, volumes: Path, cgroup_root: str) -> None:
         """``volumes``: the parent of the pods' directories."""
         self._runtime, self._volumes, self._cgroup_root = runtime, volumes, cgroup_root
 
-    async def measure(self, subjects: Iterable[Subject], alone: bool = False) -> dict[str, PodUsage]:
+    async def measure(self, subjects: Iterable[PodState], alone: bool = False) -> dict[str, PodUsage]:
         """The usage of each of these pods, by uid. ``alone``: query the runtime pod by pod instead of for all pods."""
         known = [subject for subject in subjects if subject.pod is not None]
         selectors = [{POD_UID: subject.uid} for subject in known] if alone else [{}]
@@ -44,7 +44,7 @@ class Meter:
         request = cri.ListContainerStatsRequest(filter=cri.ContainerStatsFilter(label_selector=labels))
         return list((await self._runtime.call("ListContainerStats", request)).stats)
 
-    def _directories(self, subject: Subject) -> dict[tuple[str, str], Path]:
+    def _directories(self, subject: PodState) -> dict[tuple[str, str], Path]:
         """The directories to measure: emptyDirs, and the containers' log directories."""
         assert subject.pod is not None
         top = self._volumes / subject.uid / "volumes"
@@ -54,7 +54,7 @@ class Meter:
             ("log", container.name): Path(container.log_path).parent for container in known if container.log_path
         }
 
-    def _usage(self, subject: Subject, stats: list[Any], sizes: Mapping[Path, Space]) -> PodUsage:
+    def _usage(self, subject: PodState, stats: list[Any], sizes: Mapping[Path, Space]) -> PodUsage:
         paths = self._directories(subject)
         containers = {}
         for row in stats:

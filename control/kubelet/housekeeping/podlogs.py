@@ -13,7 +13,7 @@ from control.kubelet.storage.volumes import remove_tree
 LINKS = "containers"
 
 
-def links_beside(logs: Path) -> Path:
+def links_directory(logs: Path) -> Path:
     """The link directory for a directory of pods' logs: /var/log/containers for /var/log/pods."""
     return logs.parent / LINKS
 
@@ -25,7 +25,7 @@ def link_name(pod: str, namespace: str, container: str, container_id: str) -> st
 
 def link_log(logs: Path, name: str, log: str) -> None:
     """Create the link ``name`` to ``log``, unless it exists. Ignores disk errors: a pod runs without the link, too."""
-    link = links_beside(logs) / name
+    link = links_directory(logs) / name
     with contextlib.suppress(OSError):
         if not link.is_symlink():
             link.parent.mkdir(parents=True, exist_ok=True)
@@ -37,7 +37,7 @@ def remove_logs(logs: Iterable[Path], uid: str) -> None:
     for directory in logs:
         for pod_directory in _directories(directory, uid):
             remove_tree(pod_directory)
-        _remove_links(links_beside(directory), f"_{uid}/")
+        _remove_links(links_directory(directory), f"_{uid}/")
 
 
 def remove_log(logs: Path, log: str) -> None:
@@ -47,7 +47,7 @@ def remove_log(logs: Path, log: str) -> None:
         for entry in path.parent.iterdir():
             if entry.name == path.name or entry.name.startswith(f"{path.name}."):
                 entry.unlink(missing_ok=True)
-    _remove_links(links_beside(logs), log)
+    _remove_links(links_directory(logs), log)
 
 
 def _directories(logs: Path, uid: str) -> Iterator[Path]:

@@ -37,7 +37,7 @@ class State:
 
 
 @dataclass(frozen=True)
-class Judgement:
+class Evaluation:
     """The state to keep, the node conditions that are true, and the thresholds to relieve, the most urgent first."""
 
     state: State
@@ -45,27 +45,30 @@ class Judgement:
     due: tuple[Threshold, ...]
 
 
-def judge(policy: EvictionPolicy, levels: Levels, state: State, now: float) -> Judgement:
+def evaluate(policy: EvictionPolicy, levels: Levels, state: State, now: float) -> Evaluation:
     """Evaluate ``levels`` at time ``now``."""
-    crossed = dict.fromkeys([*met(policy.thresholds, levels), *met(state.acting, levels, relieved=True)])
+    crossed = dict.fromkeys(
+        [*thresholds_met(policy.thresholds, levels), *thresholds_met(state.acting, levels, relieved=True)]
+    )
     since = {threshold: state.since.get(threshold, now) for threshold in crossed}
     seen = {**state.seen, **{SIGNALS[threshold.signal].condition: now for threshold in crossed}}
     seen = {condition: at for condition, at in seen.items() if at == now or now - at < policy.transition_s}
     due = [threshold for threshold, at in since.items() if now - at >= threshold.grace_s]
     urgent = sorted(due, key=lambda threshold: list(SIGNALS).index(threshold.signal))
-    return Judgement(State(tuple(due), since, seen), frozenset(seen), tuple(urgent))
+    return Evaluation(State(tuple(due), since, seen), frozenset(seen), tuple(urgent))
 
 
-def met(thresholds: Iterable[Threshold], levels: Levels, relieved: bool = False) -> list[Threshold]:
+def thresholds_met(thresholds: Iterable[Threshold], levels: Levels, relieved: bool = False) -> list[Threshold]:
     """The thresholds that are met. With ``relieved`` one counts as met until its minimum reclaim is free as well."""
     return [
         threshold
         for threshold in thresholds
-        if (level := levels.get(threshold.signal)) is not None and level.available < wanted(threshold, level, relieved)
+        if (level := levels.get(threshold.signal)) is not None
+        and level.available < required_available(threshold, level, relieved)
     ]
 
 
-def wanted(threshold: Threshold, level: Level, relieved: bool = False) -> int:
+def required_available(threshold: Threshold, level: Level, relieved: bool = False) -> int:
     """How much must be available for ``threshold`` not to be met."""
     extra = threshold.reclaim.of(level.capacity) if relieved and threshold.reclaim is not None else 0
     return threshold.amount.of(level.capacity) + extra

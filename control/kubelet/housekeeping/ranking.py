@@ -11,7 +11,7 @@ from dataclasses import dataclass, replace
 from control.api import quantity, resources
 from control.api.staticpods import is_static
 from control.kubelet.decisions.qos import qos_class
-from control.kubelet.housekeeping.pressure import Levels, wanted
+from control.kubelet.housekeeping.pressure import Levels, required_available
 from control.kubelet.housekeeping.thresholds import MEMORY, SIGNALS, Threshold
 from control.kubelet.housekeeping.usage import PodUsage
 from control.scheduler.taints import MEMORY_PRESSURE, tolerated
@@ -73,7 +73,7 @@ def eviction_message(pod: core.Pod, usage: PodUsage | None, threshold: Threshold
     signal = SIGNALS[threshold.signal]
     text = f"The node was low on resource: {signal.resource}. "
     if (level := levels.get(threshold.signal)) is not None:
-        required, available = wanted(threshold, level), level.available
+        required, available = required_available(threshold, level), level.available
         text += (
             f"Threshold quantity: {_text(required, signal.notation)}, available: {_text(available, signal.notation)}. "
         )
@@ -98,7 +98,7 @@ def eviction_message(pod: core.Pod, usage: PodUsage | None, threshold: Threshold
     return text
 
 
-def excess(pod: core.Pod, usage: PodUsage, disks: Disks = Disks()) -> str:
+def exceeded_limit(pod: core.Pod, usage: PodUsage, disks: Disks = Disks()) -> str:
     """How ``pod`` exceeds its own limits of local storage, for which it is evicted; empty if it does not."""
     for volume in pod.spec.volumes:
         limit = volume.volumeSource.emptyDir.sizeLimit.string
@@ -142,7 +142,7 @@ def _limit_text(pod: core.Pod, total: int) -> str:
     return _text(total, "binary" if not texts or texts[0].endswith("i") else "decimal")
 
 
-def refusal(pod: core.Pod, conditions: frozenset[str]) -> str:
+def pressure_rejection(pod: core.Pod, conditions: frozenset[str]) -> str:
     """Why a node with these pressure conditions rejects ``pod``; empty if it accepts it.
 
     Under memory pressure alone it rejects only BestEffort pods that do not tolerate the memory-pressure taint.

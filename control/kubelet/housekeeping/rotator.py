@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from pathlib import Path
 
-from control.kubelet.cri.runtime import Runtime, RuntimeFailed
+from control.kubelet.cri.runtime import Runtime, RuntimeCallError
 from control.kubelet.housekeeping.logfiles import Rotation, plan_rotation
 from control.kubelet.housekeeping.settings import LogPolicy
 from protos.cri import runtime_pb2 as cri
@@ -64,7 +64,7 @@ class Rotator:
             try:
                 if await self._renew(running_log.container_id, Path(running_log.path)):
                     log.info("rotated log", extra=fields)
-            except (OSError, RuntimeFailed) as err:
+            except (OSError, RuntimeCallError) as err:
                 log.warning("cannot rotate log", extra={**fields, "cause": str(err)})
 
     async def _renew(self, container_id: str, path: Path) -> bool:
@@ -79,7 +79,7 @@ class Rotator:
             rotated = path.rename(path.with_name(plan.target))
         try:
             await self._runtime.call("ReopenContainerLog", cri.ReopenContainerLogRequest(container_id=container_id))
-        except RuntimeFailed:
+        except RuntimeCallError:
             if rotated is not None and not path.exists():
                 rotated.rename(path)  # the container still writes to it, or has exited
             raise

@@ -57,7 +57,7 @@ class ImagePolicy:
 
 
 @dataclass(frozen=True)
-class DeadPolicy:
+class ContainerGCPolicy:
     """How many exited containers are kept: per container of a pod, and in total (-1: no limit)."""
 
     per_container: int = 1
@@ -80,7 +80,7 @@ class Settings:
 
     logs: LogPolicy = LogPolicy()
     images: ImagePolicy = ImagePolicy()
-    dead: DeadPolicy = DeadPolicy()
+    dead: ContainerGCPolicy = ContainerGCPolicy()
     eviction: EvictionPolicy = EvictionPolicy()
     pod_logs_dir: str = ""
     static_pods: str = ""
@@ -104,7 +104,7 @@ def _seconds(value: Any) -> float:
 
 
 def _bytes(value: Any) -> int:
-    return quantity.whole(value if isinstance(value, str | int) else str(value))
+    return quantity.ceil_value(value if isinstance(value, str | int) else str(value))
 
 
 def _boolean(value: Any) -> bool:
@@ -113,7 +113,7 @@ def _boolean(value: Any) -> bool:
     return str(value).lower() == "true"
 
 
-def _words(value: Any) -> tuple[str, ...]:
+def _string_list(value: Any) -> tuple[str, ...]:
     """A list in the file, or a flag's comma-separated text."""
     words = value if isinstance(value, list) else str(value).split(",")
     return tuple(filter(None, (str(word).strip() for word in words)))
@@ -233,7 +233,7 @@ TABLE = (
     _Setting(
         "allowedUnsafeSysctls",
         "allowed-unsafe-sysctls",
-        _words,
+        _string_list,
         [],
         "sysctls that pods may set besides the safe ones, such as net.core.somaxconn,kernel.msg*; default: none",
     ),
@@ -283,7 +283,7 @@ def read_settings(args: argparse.Namespace) -> Settings:
     return settings_of(_file(args), _flags(args), args.shared_machine)
 
 
-def shown(args: argparse.Namespace) -> dict[str, Any]:
+def effective_configuration(args: argparse.Namespace) -> dict[str, Any]:
     """The settings as the fields of a KubeletConfiguration, defaults included. Raises SettingError, OSError."""
     fields, flags = _file(args), _flags(args)
     named = [setting for setting in TABLE if setting.field]
@@ -341,7 +341,7 @@ def settings_of(fields: Mapping[str, Any], flags: Mapping[str, str], is_shared: 
         hard, value["evictionSoft"], value["evictionSoftGracePeriod"], value["evictionMinimumReclaim"]
     )
     if is_shared and "evictionHard" not in fields and "eviction-hard" not in flags:
-        thresholds = tuple(map(_shared, thresholds))
+        thresholds = tuple(map(_cap_for_shared_disk, thresholds))
     images_are_set = "imageGCHighThresholdPercent" in fields or "image-gc-high-threshold" in flags
     return Settings(
         LogPolicy(
@@ -357,7 +357,7 @@ def settings_of(fields: Mapping[str, Any], flags: Mapping[str, str], is_shared: 
             value["imageMaximumGCAge"],
             SHARED_IMAGES_BYTES if is_shared and not images_are_set else 0,
         ),
-        DeadPolicy(
+        ContainerGCPolicy(
             value["maximum-dead-containers-per-container"],
             value["maximum-dead-containers"],
             value["minimum-container-ttl-duration"],
@@ -370,7 +370,7 @@ def settings_of(fields: Mapping[str, Any], flags: Mapping[str, str], is_shared: 
     )
 
 
-def _shared(threshold: Threshold) -> Threshold:
+def _cap_for_shared_disk(threshold: Threshold) -> Threshold:
     """Cap a threshold that is a percentage of the disk, which means little on a disk that other programs also fill."""
     if not threshold.is_hard or threshold.signal not in ("nodefs.available", "imagefs.available"):
         return threshold

@@ -42,14 +42,14 @@ class LogChain:
             current = self._path.stat()
         except FileNotFoundError:
             return False
-        return not _is(self._newest, current)
+        return not _is_same_file(self._newest, current)
 
-    def go_on(self) -> None:
+    def advance(self) -> None:
         """Open the files that follow the newest open one, which has been read to its end."""
         fresh, last = self._open_newest(), os.fstat(self._newest.fileno())
         older = self._older(fresh)
         # A slow reader may have missed several rotations.
-        later = [file for file in older if not _is(file, last) and 0 < self._last_ns < _first_ns(file)]
+        later = [file for file in older if not _is_same_file(file, last) and 0 < self._last_ns < _first_ns(file)]
         _close(file for file in older if file not in later)
         self._drop(len(self._files))
         self._files.extend([*later, fresh])
@@ -91,7 +91,7 @@ class LogChain:
             except FileNotFoundError:
                 _close(opened)
                 continue
-            _close(file for file in opened if _is(file, current))
+            _close(file for file in opened if _is_same_file(file, current))
             return [file for file in opened if not file.closed]
         return []
 
@@ -119,7 +119,7 @@ def _open(path: Path) -> BinaryIO:
     return cast(BinaryIO, gzip.open(path, "rb")) if path.suffix == ".gz" else path.open("rb")
 
 
-def _is(file: BinaryIO, other: os.stat_result) -> bool:
+def _is_same_file(file: BinaryIO, other: os.stat_result) -> bool:
     info = os.fstat(file.fileno())
     return (info.st_dev, info.st_ino) == (other.st_dev, other.st_ino)
 

@@ -29,7 +29,7 @@ def stamp_ns(stamp: str) -> int:
 
 
 @dataclass
-class Place:
+class Position:
     """How far a client has read a log: the time of the last entry, in nanoseconds since the epoch."""
 
     time_ns: int = 0

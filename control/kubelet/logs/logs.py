@@ -9,7 +9,7 @@ from collections.abc import AsyncGenerator, Callable
 from pathlib import Path
 
 from control.kubelet.logs.logchain import LogChain
-from control.kubelet.logs.logformat import Assembler, Place, Query, stamp_ns
+from control.kubelet.logs.logformat import Assembler, Position, Query, stamp_ns
 
 FOLLOW_S = 0.1
 """Polling interval of a followed file, seconds."""
@@ -27,7 +27,7 @@ def last_output(path: Path, lines: int, size: int) -> str:
 
 
 async def read_log(
-    path: Path, query: Query, alive: Callable[[], bool], position: Place | None = None
+    path: Path, query: Query, alive: Callable[[], bool], position: Position | None = None
 ) -> AsyncGenerator[bytes, None]:
     """The text of a log, in chunks; with ``query.follow`` also what is written later, as long as ``alive()``.
 
@@ -50,7 +50,7 @@ async def read_log(
             if not query.follow or (exited and not rotated):
                 return
             if rotated:
-                await asyncio.to_thread(chain.go_on)
+                await asyncio.to_thread(chain.advance)
             else:
                 await asyncio.sleep(FOLLOW_S)
     finally:

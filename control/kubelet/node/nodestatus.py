@@ -15,7 +15,7 @@ from control.api import meta, quantity, times
 from control.api.nodes import LEASE_NAMESPACE, MACHINE, RELEASE, RESTRICTED, ROOTLESS, TUNNEL
 from control.client import Client, errors
 from control.kubelet.cri.podnetwork import PodNetwork
-from control.kubelet.cri.runtime import Runtime, RuntimeFailed, RuntimeSilent
+from control.kubelet.cri.runtime import Runtime, RuntimeCallError, RuntimeCallUnimplemented
 from control.kubelet.decisions.hugepages import PREFIX
 from control.kubelet.housekeeping.thresholds import DISK, MEMORY, PIDS
 from control.kubelet.node.machine import Machine
@@ -108,7 +108,7 @@ def node_status(
     # Users advertise extended resources by adding them to the capacity.
     for name, text in {
         **{name: old.capacity[name].string for name in old.capacity},
-        **offer(identity, machine),
+        **node_allocatable(identity, machine),
     }.items():
         status.capacity[name].string = status.allocatable[name].string = text
     status.capacity["memory"].string = _kibibytes(machine.memory_bytes)
@@ -145,7 +145,7 @@ def image_statuses(images: Iterable[cri.Image]) -> list[core.ContainerImage]:
     ]
 
 
-def offer(identity: Identity, machine: Machine) -> dict[str, str]:
+def node_allocatable(identity: Identity, machine: Machine) -> dict[str, str]:
     """The node's built-in resources for pods, as quantities. Huge pages are not part of the memory."""
     amounts = {
         "cpu": str(machine.cpus),
@@ -188,7 +188,7 @@ def _stamp(condition: core.NodeCondition, old: core.NodeStatus, now: float) -> N
         condition.lastTransitionTime.CopyFrom(before.lastTransitionTime)
 
 
-def same_but_heartbeat(left: core.NodeStatus, right: core.NodeStatus) -> bool:
+def equal_ignoring_heartbeat(left: core.NodeStatus, right: core.NodeStatus) -> bool:
     """True if the statuses differ only in the heartbeat times."""
     left_copy, right_copy = core.NodeStatus(), core.NodeStatus()
     left_copy.CopyFrom(left)
@@ -279,7 +279,7 @@ class NodeReporter:
         now, health = self.now(), await self._health()
         due = not 0 <= now - self._reported_at < STATUS_EVERY_S
         changed = self._changed_node(self.node, health, now)
-        if due or not same_but_heartbeat(changed.status, self.node.status):
+        if due or not equal_ignoring_heartbeat(changed.status, self.node.status):
             try:
                 self.node = await self.client.update_status(changed)
             except (errors.Conflict, errors.Forbidden):  # such as a changed taint, for which Kubernetes returns 403
@@ -288,7 +288,7 @@ class NodeReporter:
             self._reported_at = now
 
     async def _list_images(self) -> None:
-        with suppress(RuntimeFailed, TimeoutError):  # the last list stays
+        with suppress(RuntimeCallError, TimeoutError):  # the last list stays
             async with asyncio.timeout(RETRY_S):
                 self._images = image_statuses((await self.runtime.call("ListImages", cri.ListImagesRequest())).images)
 
@@ -342,17 +342,17 @@ class NodeReporter:
                 if self._network is not None:
                     await self._network.provide(pod_cidr)
                 self._runtime_cidr, self._range_problem = pod_cidr, ""
-            except RuntimeSilent:  # the runtime gets its addresses elsewhere
+            except RuntimeCallUnimplemented:  # the runtime gets its addresses elsewhere
                 self._runtime_cidr = pod_cidr
-            except (RuntimeFailed, OSError) as err:
-                if not (isinstance(err, RuntimeFailed) and err.unavailable):
+            except (RuntimeCallError, OSError) as err:
+                if not (isinstance(err, RuntimeCallError) and err.unavailable):
                     self._range_problem = f"the runtime rejected the pod CIDR {pod_cidr}: {err}"
                 log.warning("cannot set the pod CIDR in the runtime", extra={"cause": str(err)})
 
     async def _health(self) -> RuntimeHealth:
         try:
             version, status = await self.runtime.version(), await self.runtime.status()
-        except RuntimeFailed as err:
+        except RuntimeCallError as err:
             if self.now() - self._runtime_seen_at < RUNTIME_GRACE_S:
                 return replace(self._last_health, problem=self._range_problem)
             return replace(self._last_health, problem=f"container runtime is down: {err}")

@@ -22,14 +22,14 @@ from protos.k8s.certificates_v1_pb2 import CertificateSigningRequest
 
 log = logging.getLogger(__name__)
 
-SHARE = 0.8
+RENEW_AFTER = 0.8
 RETRY_S_MIN, RETRY_S_MAX = 1.0, 60.0
 SIGNING_S = 300.0
 """How long a request may wait for its signature, seconds."""
 
 
 @dataclass(frozen=True)
-class Own:
+class NodeCertificate:
     """A certificate of this node: its files, its signer, and the host names in it."""
 
     cert: Path
@@ -42,13 +42,13 @@ class Own:
     def renew_at(self) -> float:
         """When it should be renewed, as Unix time. Raises OSError, ValueError."""
         certificate = x509.load_pem_x509_certificate(self.cert.read_bytes())
-        if self.address and not nodecertificates.is_for(certificate, self.address):
+        if self.address and not nodecertificates.is_valid_for(certificate, self.address):
             return 0.0
         begin, end = certificate.not_valid_before_utc.timestamp(), certificate.not_valid_after_utc.timestamp()
-        return 0.0 if time.time() < begin else begin + SHARE * (end - begin)
+        return 0.0 if time.time() < begin else begin + RENEW_AFTER * (end - begin)
 
 
-async def run_rotation(client: Client, node: str, certificate: Own) -> None:
+async def run_rotation(client: Client, node: str, certificate: NodeCertificate) -> None:
     """Keep a certificate valid until cancelled."""
     retry_s = RETRY_S_MIN
     while True:
@@ -65,13 +65,13 @@ async def run_rotation(client: Client, node: str, certificate: Own) -> None:
         await clock.sleep(wait_s)
 
 
-async def renew(client: Client, node: str, certificate: Own) -> None:
+async def renew(client: Client, node: str, certificate: NodeCertificate) -> None:
     """Get a new certificate for a new key, and replace the files. Raises the errors that run_rotation logs."""
-    key = nodecertificates.make_key()
+    key = nodecertificates.generate_key()
     request = await client.create(nodecertificates.request_for(node, certificate.signer, key, certificate.hosts))
     async with asyncio.timeout(SIGNING_S):
         while not request.status.certificate:
-            if denial := nodecertificates.refusal(request):
+            if denial := nodecertificates.failure_reason(request):
                 raise ValueError(f"the cluster rejected the request: {denial}")
             await asyncio.sleep(0.5)
             request = await client.get(CertificateSigningRequest, request.metadata.name)

@@ -2,7 +2,7 @@
 
 import asyncio
 
-from control.kubelet.cri.runtime import Runtime, RuntimeFailed
+from control.kubelet.cri.runtime import Runtime, RuntimeCallError
 from control.kubelet.probing.http import Http
 from control.kubelet.probing.loopback import from_node
 from control.kubelet.probing.probes import http_url, port_number
@@ -36,7 +36,7 @@ async def run_hook(
             await from_node(http, handler.httpGet.host, lambda client: _get(client, url, headers))
         elif handler.HasField("sleep"):
             await asyncio.sleep(handler.sleep.seconds)
-    except (RuntimeFailed, OSError, ValueError, http_error()) as err:  # ValueError: a bad host or header
+    except (RuntimeCallError, OSError, ValueError, http_error()) as err:  # ValueError: a bad host or header
         raise HookFailed(str(err)) from err
 
 

@@ -50,7 +50,7 @@ class Http:
         return self._session
 
 
-async def page_of(endpoint: str, path: str) -> str:
+async def fetch_page(endpoint: str, path: str) -> str:
     """Fetch a page that the server at a unix socket serves next to its gRPC services. Raises OSError if it has none."""
     import aiohttp
 

@@ -15,8 +15,8 @@ import grpc
 from grpc_health.v1 import health_pb2, health_pb2_grpc
 
 from control.api import meta
-from control.kubelet.cri.runtime import Runtime, RuntimeFailed
-from control.kubelet.decisions.plan import Probed
+from control.kubelet.cri.runtime import Runtime, RuntimeCallError
+from control.kubelet.decisions.plan import ProbeState
 from control.kubelet.decisions.state import Container
 from control.kubelet.probing import redirects
 from control.kubelet.probing.http import Http
@@ -30,7 +30,7 @@ log = logging.getLogger(__name__)
 
 OUTPUT_MAX = 1024
 
-Tell = Callable[[core.Container, str, str], None]
+ReportProbe = Callable[[core.Container, str, str], None]
 """(container, kind of probe, message): reports the failure or warning of a probe."""
 
 
@@ -54,7 +54,7 @@ class Streak:
 
 
 @dataclass(frozen=True)
-class Answer:
+class ProbeResult:
     """The result of one probe request."""
 
     ok: bool
@@ -66,7 +66,12 @@ class Prober:
     """Probes running containers, one task for each. ``on_failure`` gets failures, ``warn`` the warnings of passes."""
 
     def __init__(
-        self, runtime: Runtime, http: Http, changed: Callable[[], None], on_failure: Tell, warn: Tell | None = None
+        self,
+        runtime: Runtime,
+        http: Http,
+        changed: Callable[[], None],
+        on_failure: ReportProbe,
+        warn: ReportProbe | None = None,
     ) -> None:
         self._runtime, self._http, self._changed, self._on_failure, self._warn = (
             runtime,
@@ -76,7 +81,7 @@ class Prober:
             warn,
         )
         self._tasks: dict[str, asyncio.Task[None]] = {}
-        self.results: dict[str, Probed] = {}
+        self.results: dict[str, ProbeState] = {}
         self.answers: Counter[tuple[str, str, str]] = Counter()
         """How often each probe had which result, by container and kind: for metrics."""
         self._is_terminating = False
@@ -146,7 +151,7 @@ class Prober:
                 return
             await asyncio.sleep(probe.periodSeconds or 10)
 
-    def _report(self, spec: core.Container, kind: str, result: Answer) -> None:
+    def _report(self, spec: core.Container, kind: str, result: ProbeResult) -> None:
         self.answers[spec.name, kind, "successful" if result.ok else "failed"] += 1
         if not result.ok:
             self._on_failure(spec, kind, result.message)
@@ -161,7 +166,7 @@ class Prober:
                 self.results[container.id] = new
                 self._changed()
 
-    async def _ask(self, spec: core.Container, container: Container, ip: str, probe: core.Probe) -> Answer:
+    async def _ask(self, spec: core.Container, container: Container, ip: str, probe: core.Probe) -> ProbeResult:
         timeout_s, handler = probe.timeoutSeconds or 1, probe.handler
         try:
             async with asyncio.timeout(timeout_s + (1 if handler.HasField("exec") else 0)):
@@ -174,41 +179,45 @@ class Prober:
                     return await from_node(self._http, host, lambda _: _tcp(host or ip, port))
                 return await _grpc_health(ip, handler.grpc)
         except TimeoutError:
-            return Answer(False, f"probe timed out after {timeout_s}s")
+            return ProbeResult(False, f"probe timed out after {timeout_s}s")
         except (OSError, ValueError, http_error()) as err:  # ValueError: a bad host or header
-            return Answer(False, str(err))
+            return ProbeResult(False, str(err))
 
-    async def _exec(self, container: Container, command: list[str], timeout_s: int) -> Answer:
+    async def _exec(self, container: Container, command: list[str], timeout_s: int) -> ProbeResult:
         request = cri.ExecSyncRequest(container_id=container.id, cmd=command, timeout=timeout_s)
         try:
             response = await self._runtime.call("ExecSync", request, timeout_s + 1)
-        except RuntimeFailed as err:
-            return Answer(err.unavailable, "" if err.unavailable else str(err))
+        except RuntimeCallError as err:
+            return ProbeResult(err.unavailable, "" if err.unavailable else str(err))
         output = (response.stdout + response.stderr)[:OUTPUT_MAX].decode(errors="replace").strip()
-        return Answer(True) if response.exit_code == 0 else Answer(False, output or f"exit code {response.exit_code}")
+        return (
+            ProbeResult(True)
+            if response.exit_code == 0
+            else ProbeResult(False, output or f"exit code {response.exit_code}")
+        )
 
-    async def _http_get(self, spec: core.Container, action: core.HTTPGetAction, ip: str) -> Answer:
+    async def _http_get(self, spec: core.Container, action: core.HTTPGetAction, ip: str) -> ProbeResult:
         url = http_url(action, ip, port_number(spec, action.port))
         headers = {header.name: header.value for header in action.httpHeaders}
         headers.setdefault("User-Agent", "kube-probe/1.36")
         response = await from_node(self._http, action.host, lambda http: redirects.get(http, url, headers))
         if 300 <= response.status < 400:
-            return Answer(True, f"Probe terminated redirects, Response body: {response.body}"[:OUTPUT_MAX])
+            return ProbeResult(True, f"Probe terminated redirects, Response body: {response.body}"[:OUTPUT_MAX])
         ok = 200 <= response.status < 300
-        return Answer(ok, "" if ok else f"HTTP probe failed with statuscode: {response.status}")
+        return ProbeResult(ok, "" if ok else f"HTTP probe failed with statuscode: {response.status}")
 
 
 def _has_probe(spec: core.Container) -> bool:
     return any(spec.HasField(name) for name in ("livenessProbe", "readinessProbe", "startupProbe"))
 
 
-def _initial_state(pod: core.Pod, spec: core.Container, container: Container) -> Probed:
+def _initial_state(pod: core.Pod, spec: core.Container, container: Container) -> ProbeState:
     """The state before the first probe: neither ready nor started, if there are probes for that, unless an earlier
     kubelet reported this instance as such.
     """
     reported = (*pod.status.initContainerStatuses, *pod.status.containerStatuses)
     known = next((s for s in reported if s.containerID.endswith(container.id)), None)
-    return Probed(
+    return ProbeState(
         ready=not spec.HasField("readinessProbe") or (known is not None and known.ready),
         started=not spec.HasField("startupProbe") or (known is not None and known.started),
     )
@@ -236,15 +245,15 @@ def port_number(spec: core.Container, port: IntOrString) -> int:
     return int(port.strVal) if number is None else number
 
 
-async def _tcp(host: str, port: int) -> Answer:
+async def _tcp(host: str, port: int) -> ProbeResult:
     _, writer = await asyncio.open_connection(host, port)
     writer.close()
     with suppress(OSError):
         await writer.wait_closed()
-    return Answer(True)
+    return ProbeResult(True)
 
 
-async def _grpc_health(ip: str, action: core.GRPCAction) -> Answer:
+async def _grpc_health(ip: str, action: core.GRPCAction) -> ProbeResult:
     host = f"[{ip}]" if ":" in ip else ip
     async with grpc.aio.insecure_channel(f"{host}:{action.port}", [("grpc.enable_http_proxy", 0)]) as channel:
         try:
@@ -252,6 +261,6 @@ async def _grpc_health(ip: str, action: core.GRPCAction) -> Answer:
                 health_pb2.HealthCheckRequest(service=action.service)
             )
         except grpc.aio.AioRpcError as err:
-            return Answer(False, err.details() or err.code().name)
+            return ProbeResult(False, err.details() or err.code().name)
     ok = response.status == health_pb2.HealthCheckResponse.SERVING
-    return Answer(ok, "" if ok else "service unhealthy (responded with status not SERVING)")
+    return ProbeResult(ok, "" if ok else "service unhealthy (responded with status not SERVING)")

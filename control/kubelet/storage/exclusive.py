@@ -9,7 +9,7 @@ import shutil
 from collections.abc import Iterable
 from pathlib import Path
 
-from control.api.claims import ONE_POD
+from control.api.claims import READ_WRITE_ONCE_POD
 from protos.k8s import core_v1_pb2 as core
 
 HELD = "exclusive-volumes"
@@ -18,7 +18,11 @@ HELD = "exclusive-volumes"
 def acquire(pod_dir: Path, volumes: Iterable[core.PersistentVolume | None]) -> str:
     """Take all ReadWriteOncePod volumes among ``volumes``, or none. Returns the name of one that another pod holds, or
     "". Call it on the event loop, so that check and change are atomic. Raises OSError."""
-    names = [volume.metadata.name for volume in volumes if volume is not None and ONE_POD in volume.spec.accessModes]
+    names = [
+        volume.metadata.name
+        for volume in volumes
+        if volume is not None and READ_WRITE_ONCE_POD in volume.spec.accessModes
+    ]
     names = [name for name in names if not (pod_dir / HELD / name).exists()]
     if taken := next((name for name in names if any(pod_dir.parent.glob(f"*/{HELD}/{name}"))), ""):
         return taken

@@ -18,7 +18,7 @@ MOUNT_S = 60.0
 Claimed = Mapping[str, core.PersistentVolume | None]
 
 
-def wanted_mounts(pod: core.Pod, claimed: Claimed) -> Iterator[tuple[str, str, list[str]]]:
+def nfs_mounts(pod: core.Pod, claimed: Claimed) -> Iterator[tuple[str, str, list[str]]]:
     """(volume name, ``SERVER:PATH``, mount options) of each NFS volume of the pod and of its claims. Pure."""
     for volume in pod.spec.volumes:
         source = volume.volumeSource
@@ -37,7 +37,7 @@ def wanted_mounts(pod: core.Pod, claimed: Claimed) -> Iterator[tuple[str, str, l
 async def mount(pod: core.Pod, claimed: Claimed, volumes: Path) -> dict[str, str]:
     """Mount the pod's NFS volumes in the directory ``volumes``; returns their paths by name. Raises ConfigError."""
     paths = {}
-    for name, share, options in wanted_mounts(pod, claimed):
+    for name, share, options in nfs_mounts(pod, claimed):
         if volumes / name not in mount_points_in(volumes):
             (volumes / name).mkdir(parents=True, exist_ok=True)
             if problem := await _mount(share, options, volumes / name):

@@ -22,7 +22,7 @@ from control.api.references import containers_of
 from control.kubelet.allocation.userns import shift_of
 from control.kubelet.csi.ownership import group_of
 from control.kubelet.decisions import hugepages, qos
-from control.kubelet.decisions.config import full_name_of
+from control.kubelet.decisions.config import fqdn_of
 from control.kubelet.decisions.env import ConfigError, Sources, field_value, resource_value
 from control.kubelet.decisions.hostpaths import relocate
 from control.kubelet.storage import exclusive
@@ -163,7 +163,7 @@ def _user(pod: core.Pod) -> int:
     return users.pop() if len(users) == 1 else -1
 
 
-def wanted_objects(pod: core.Pod) -> tuple[set[str], set[str]]:
+def referenced_objects(pod: core.Pod) -> tuple[set[str], set[str]]:
     """(ConfigMap names, Secret names) that the pod's environment and volumes refer to, optional ones included."""
     maps: set[str] = set()
     secrets: set[str] = set()
@@ -299,9 +299,9 @@ def memory_size(pod: core.Pod, source: core.EmptyDirVolumeSource, sources: Sourc
     if not source.medium:
         return None
     limits = (
-        quantity.whole(source.sizeLimit.string or "0"),
+        quantity.ceil_value(source.sizeLimit.string or "0"),
         qos.pod_resources(pod).memory_limit_in_bytes,
-        quantity.whole(sources.allocatable.get("memory", "0")),
+        quantity.ceil_value(sources.allocatable.get("memory", "0")),
     )
     return min((limit for limit in limits if limit > 0), default=0)
 
@@ -322,7 +322,7 @@ def _create_empty_dir(
     is_huge = source.medium.startswith(hugepages.MEDIUM)
     try:
         size = hugepages.page_bytes(pod, source.medium) if is_huge else memory_size(pod, source, sources)
-    except hugepages.NoHugePages as err:
+    except hugepages.HugePageSizeError as err:
         raise ConfigError(f"emptyDir: {err}") from err
     path.mkdir(parents=True, exist_ok=True)
     if size is not None and not path.is_mount():
@@ -432,7 +432,7 @@ def hosts_text(pod: core.Pod, hostname: str, ips: tuple[str, ...], domain: str) 
         "fe00::1\tip6-allnodes",
         "fe00::2\tip6-allrouters",
     ]
-    names = "\t".join(filter(None, (full_name_of(pod, domain), hostname)))
+    names = "\t".join(filter(None, (fqdn_of(pod, domain), hostname)))
     return _with_aliases(pod, lines + [f"{ip}\t{names}" for ip in ips])
 
 

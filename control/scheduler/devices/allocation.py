@@ -8,8 +8,8 @@ from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from control.scheduler.devices.inventory import Counters, Inventory, Key, Offered
-from control.scheduler.devices.selection import attribute_of, holds, satisfies, tolerates
+from control.scheduler.devices.inventory import Counters, Inventory, Key, PoolDevice
+from control.scheduler.devices.selection import attribute_of, has_capacity, satisfies, tolerates
 from protos.k8s import resource_v1_pb2 as resource
 
 STEPS_MAX = 20_000
@@ -28,18 +28,18 @@ class Choice:
 
     claim: int
     request: str
-    offered: Offered
+    offered: PoolDevice
     is_admin: bool = False
 
 
 @dataclass(frozen=True)
-class Wish:
+class Subrequest:
     """One alternative of a device request."""
 
     claim: int
     name: str
     """``request``, or ``request/alternative``."""
-    devices: tuple[Offered, ...]
+    devices: tuple[PoolDevice, ...]
     """The devices that match the request, ignoring constraints between devices."""
     count: int
     """The number of devices requested; 0 for all."""
@@ -86,8 +86,8 @@ def _build_subrequest(
     name: str,
     request: Any,
     classes: Callable[[str], resource.DeviceClass | None],
-    devices: Sequence[Offered],
-) -> Wish:
+    devices: Sequence[PoolDevice],
+) -> Subrequest:
     class_ = classes(request.deviceClassName)
     if class_ is None:
         raise CannotAllocate(f"request {name}: device class {request.deviceClassName} does not exist")
@@ -95,12 +95,14 @@ def _build_subrequest(
     fitting = tuple(
         device
         for device in devices
-        if holds(device, request.capacity) and satisfies(device, expressions) and tolerates(device, request.tolerations)
+        if has_capacity(device, request.capacity)
+        and satisfies(device, expressions)
+        and tolerates(device, request.tolerations)
     )
     is_exact = isinstance(request, resource.ExactDeviceRequest)
     count = 0 if request.allocationMode == "All" else request.count or 1
     full_name = name if is_exact else f"{name}/{request.name}"
-    return Wish(number, full_name, fitting, count, is_exact and request.adminAccess)
+    return Subrequest(number, full_name, fitting, count, is_exact and request.adminAccess)
 
 
 class _Search:
@@ -109,7 +111,7 @@ class _Search:
     def __init__(
         self,
         claims: Sequence[resource.ResourceClaim],
-        requests: Sequence[Sequence[Wish]],
+        requests: Sequence[Sequence[Subrequest]],
         inventory: Inventory,
         taken: Collection[Key],
     ) -> None:
@@ -132,7 +134,7 @@ class _Search:
             for subrequest in self._requests[number]
         )
 
-    def _choose(self, subrequest: Wish, number: int, first: int, left: int) -> bool:
+    def _choose(self, subrequest: Subrequest, number: int, first: int, left: int) -> bool:
         """Choose ``left`` more devices for a request, from index ``first`` on, and satisfy the requests after it."""
         if not subrequest.devices or len(self.chosen) > DEVICES_MAX * len(self._claims):
             return False
@@ -169,16 +171,16 @@ class _Search:
             self._taken.remove(choice.offered.key)
             self._count(choice.offered, -1)
 
-    def _has_room(self, offered: Offered) -> bool:
+    def _has_room(self, offered: PoolDevice) -> bool:
         return all(self._used.get(name, 0) + amount <= self._limits.get(name, 0) for name, amount in offered.uses())
 
-    def _count(self, offered: Offered, sign: int) -> None:
+    def _count(self, offered: PoolDevice, sign: int) -> None:
         for name, amount in offered.uses():
             self._used[name] = self._used.get(name, 0) + sign * amount
 
     def _constraints(self, choice: Choice) -> Iterator[resource.DeviceConstraint]:
         for constraint in self._claims[choice.claim].spec.devices.constraints:
-            if concerns(constraint.requests, choice.request):
+            if applies_to(constraint.requests, choice.request):
                 yield constraint
 
     def _satisfies_constraint(self, choice: Choice, constraint: resource.DeviceConstraint) -> bool:
@@ -190,11 +192,11 @@ class _Search:
         others = [
             attribute_of(chosen.offered, name)
             for chosen in self.chosen
-            if chosen.claim == choice.claim and concerns(constraint.requests, chosen.request)
+            if chosen.claim == choice.claim and applies_to(constraint.requests, chosen.request)
         ]
         return all(other == value for other in others) if constraint.matchAttribute else value not in others
 
 
-def concerns(requests: Collection[str], name: str) -> bool:
+def applies_to(requests: Collection[str], name: str) -> bool:
     """Whether a list of requests includes a request or one of its alternatives. An empty list includes all."""
     return not requests or name in requests or name.partition("/")[0] in requests

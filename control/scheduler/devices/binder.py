@@ -7,8 +7,8 @@ from typing import Any
 
 from control.api import devices, meta
 from control.client import Client, Informer, errors
-from control.client.lazy import Lazy
-from control.scheduler.devices.claimed import Claimed, claimed_of, taken_by
+from control.client.lazy import LazyInformers
+from control.scheduler.devices.claimed import PodClaims, pod_claims_of, taken_by
 from control.scheduler.devices.inventory import Inventory, inventory_of
 from protos.k8s import core_v1_pb2 as core
 from protos.k8s.resource_v1_pb2 import AllocationResult, DeviceClass, ResourceClaim, ResourceSlice
@@ -22,7 +22,7 @@ class DeviceBinder:
         self.claims: Informer[ResourceClaim] = Informer(client, ResourceClaim)
         self.classes: Informer[DeviceClass] = Informer(client, DeviceClass)
         self.slices: Informer[ResourceSlice] = Informer(client, ResourceSlice)
-        self._lazy_informers = Lazy(self.claims, self.classes, self.slices)
+        self._lazy_informers = LazyInformers(self.claims, self.classes, self.slices)
         self._inventory: Inventory | None = None
         self._assumed: dict[str, tuple[str, AllocationResult]] = {}
         """(uid, allocation) of claims by their keys, until the informer has it."""
@@ -39,7 +39,7 @@ class DeviceBinder:
         self._inventory = None
         self._on_change()
 
-    async def claimed(self, pod: core.Pod, tasks: asyncio.TaskGroup) -> Claimed:
+    async def claimed(self, pod: core.Pod, tasks: asyncio.TaskGroup) -> PodClaims:
         """The resource claims of a pod."""
         await self._lazy_informers.ready(tasks)
         claims = {}
@@ -53,7 +53,7 @@ class DeviceBinder:
             self._inventory = inventory_of(self.slices.list())
         known = [claim.status.allocation for claim in self.claims.list()]
         taken = taken_by([*known, *(allocation for _, allocation in self._assumed.values())])
-        return claimed_of(pod, claims.get, self._inventory, self.classes.get, taken)
+        return pod_claims_of(pod, claims.get, self._inventory, self.classes.get, taken)
 
     def _with_assumed_allocation(self, claim: ResourceClaim) -> ResourceClaim:
         """The claim with the allocation that is being written for another pod."""
@@ -64,12 +64,12 @@ class DeviceBinder:
         changed.status.allocation.CopyFrom(allocation)
         return changed
 
-    def assume(self, claimed: Claimed, node: str) -> None:
+    def assume(self, claimed: PodClaims, node: str) -> None:
         """Assume the pod's devices on ``node`` as allocated, so that later decisions do not allocate them again."""
         uids = {meta.key(claim): claim.metadata.uid for claim in claimed.wanted}
         self._assumed.update({key: (uids[key], result) for key, result in claimed.results(node).items()})
 
-    async def provide(self, pod: core.Pod, claimed: Claimed) -> None:
+    async def provide(self, pod: core.Pod, claimed: PodClaims) -> None:
         """Write the devices into the pod's claims, and reserve the claims for it. Raises ApiError."""
         new = [(claim, self._assumed[meta.key(claim)][1]) for claim in claimed.wanted]
         old = [(claim, claim.status.allocation) for claim in claimed.allocated]
@@ -107,7 +107,7 @@ class DeviceBinder:
         if changed.status != known.status:
             await self.client.update_status(changed)
 
-    async def give_back(self, pod: core.Pod, claimed: Claimed) -> None:
+    async def give_back(self, pod: core.Pod, claimed: PodClaims) -> None:
         """Deallocate a claim that no other pod uses: its devices keep the pod off all otherwise feasible nodes."""
         for claim in claimed.allocated:
             known = self.claims.get(meta.key(claim))

@@ -4,7 +4,7 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from control.api import devices, meta, selectors, times
-from control.scheduler.devices.allocation import CannotAllocate, Choice, allocate, concerns
+from control.scheduler.devices.allocation import CannotAllocate, Choice, allocate, applies_to
 from control.scheduler.devices.inventory import Inventory, Key
 from control.scheduler.devices.selection import SelectorFailed
 from protos.k8s import core_v1_pb2 as core
@@ -14,7 +14,7 @@ ClassOf = Callable[[str], resource.DeviceClass | None]
 
 
 @dataclass(eq=False)
-class Claimed:
+class PodClaims:
     """The claims of a pod, and the devices from which they can be satisfied."""
 
     missing: str = ""
@@ -54,27 +54,27 @@ class Claimed:
         }
 
 
-def claimed_of(
+def pod_claims_of(
     pod: core.Pod,
     claim_of: Callable[[str], resource.ResourceClaim | None],
     inventory: Inventory,
     classes: ClassOf,
     taken: Collection[Key],
-) -> Claimed:
+) -> PodClaims:
     """The claims of a pod. ``claim_of`` finds one by its name."""
     claims = []
     for name in devices.claim_names(pod).values():
         claim = claim_of(name) if name else None
         if claim is None:
             reason = f'resourceclaim "{name}" not found' if name else "its resourceclaims have not been created yet"
-            return Claimed(reason)
+            return PodClaims(reason)
         if meta.is_deleting(claim):
-            return Claimed(f'resourceclaim "{name}" is being deleted')
-        if error := devices.misplaced(claim, pod):
-            return Claimed(error)
+            return PodClaims(f'resourceclaim "{name}" is being deleted')
+        if error := devices.ownership_error(claim, pod):
+            return PodClaims(error)
         claims.append(claim)
     allocated = [claim for claim in claims if claim.status.HasField("allocation")]
-    return Claimed("", allocated, [claim for claim in claims if claim not in allocated], inventory, classes, taken)
+    return PodClaims("", allocated, [claim for claim in claims if claim not in allocated], inventory, classes, taken)
 
 
 def taken_by(allocations: Iterable[resource.AllocationResult]) -> frozenset[Key]:
@@ -101,11 +101,11 @@ def allocation_of(
             )
     chosen = {choice.request for choice in choices}
     for own in claim.spec.devices.config:
-        if any(concerns(own.requests, name) for name in chosen):
+        if any(applies_to(own.requests, name) for name in chosen):
             allocation.devices.config.add(
                 source="FromClaim", requests=own.requests, deviceConfiguration=own.deviceConfiguration
             )
-    if (selector := _reach(choices, node)) is not None:
+    if (selector := _node_selector(choices, node)) is not None:
         allocation.nodeSelector.CopyFrom(selector)
     allocation.allocationTimestamp.CopyFrom(times.now())
     return allocation
@@ -121,7 +121,7 @@ def _class_of(claim: resource.ResourceClaim, name: str) -> str:
     raise KeyError(name)
 
 
-def _reach(choices: Sequence[Choice], node: str) -> core.NodeSelector | None:
+def _node_selector(choices: Sequence[Choice], node: str) -> core.NodeSelector | None:
     """A selector for the nodes that can access all the devices; None if all nodes can."""
     if any(choice.offered.node for choice in choices):
         own = core.NodeSelector()

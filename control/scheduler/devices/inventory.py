@@ -18,7 +18,7 @@ Counters = dict[tuple[str, str, str, str], float]
 
 
 @dataclass(frozen=True, eq=False)
-class Offered:
+class PoolDevice:
     """One device of a pool."""
 
     key: Key
@@ -45,18 +45,18 @@ class Offered:
 class Inventory:
     """The devices of all complete pools. A pool is incomplete while its driver replaces its slices."""
 
-    by_node: dict[str, list[Offered]] = field(default_factory=dict)
-    shared: list[Offered] = field(default_factory=list)
+    by_node: dict[str, list[PoolDevice]] = field(default_factory=dict)
+    shared: list[PoolDevice] = field(default_factory=list)
     counters: Counters = field(default_factory=dict)
     """The capacity of the shared counters of each pool."""
     incomplete: list[tuple[str, str, resource.ResourceSlice]] = field(default_factory=list)
     """(driver, pool, one of its slices)"""
 
-    def on(self, node: str, labels: Mapping[str, str]) -> list[Offered]:
+    def on(self, node: str, labels: Mapping[str, str]) -> list[PoolDevice]:
         """The devices that a node can access, its local devices first."""
         return [*self.by_node.get(node, ()), *(device for device in self.shared if device.reachable(labels, node))]
 
-    def all(self) -> Iterator[Offered]:
+    def all(self) -> Iterator[PoolDevice]:
         """All devices."""
         for own in self.by_node.values():
             yield from own
@@ -89,5 +89,5 @@ def _add(inventory: Inventory, slice_: resource.ResourceSlice, driver: str, pool
             continue
         place = device if slice_.spec.perDeviceNodeSelection else slice_.spec
         selector = place.nodeSelector if place.HasField("nodeSelector") else None
-        offered = Offered((driver, pool, device.name), device, place.nodeName, selector)
+        offered = PoolDevice((driver, pool, device.name), device, place.nodeName, selector)
         (inventory.by_node.setdefault(offered.node, []) if offered.node else inventory.shared).append(offered)

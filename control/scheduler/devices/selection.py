@@ -8,10 +8,10 @@ from functools import lru_cache
 from typing import Any
 
 from control.api import quantity, semver
-from control.scheduler.devices.inventory import Offered
+from control.scheduler.devices.inventory import PoolDevice
 from protos.k8s import resource_v1_pb2 as resource
 
-KEEP_AWAY = ("NoSchedule", "NoExecute")
+BLOCKING_EFFECTS = ("NoSchedule", "NoExecute")
 
 
 class SelectorFailed(ValueError):
@@ -19,11 +19,11 @@ class SelectorFailed(ValueError):
 
 
 @lru_cache(16384)
-def satisfies(offered: Offered, expressions: tuple[str, ...]) -> bool:
+def satisfies(offered: PoolDevice, expressions: tuple[str, ...]) -> bool:
     """Whether all expressions hold for the device. Cached, since it is called for every node. Raises SelectorFailed."""
     if not expressions:
         return True
-    from control.api.cel.budget import Failed
+    from control.api.cel.budget import ExpressionError
     from control.api.cel.program import evaluate
 
     variables = {"device": _to_cel_value(offered)}
@@ -31,21 +31,21 @@ def satisfies(offered: Offered, expressions: tuple[str, ...]) -> bool:
         try:
             result = evaluate(text, variables)
             if not isinstance(result, bool):
-                raise Failed("its value is neither true nor false")
-        except Failed as err:
+                raise ExpressionError("its value is neither true nor false")
+        except ExpressionError as err:
             raise SelectorFailed(f"selector {text.strip()!r} fails for device {'/'.join(offered.key)}: {err}") from err
         if not result:
             return False
     return True
 
 
-def _to_cel_value(offered: Offered) -> dict[str, Any]:
+def _to_cel_value(offered: PoolDevice) -> dict[str, Any]:
     """The device as an expression sees it: attributes and capacities by domain. A domain that it lacks is empty."""
     from control.api.cel.library.kubernetes import quantity_of, version_of
-    from control.api.cel.values import Computed
+    from control.api.cel.values import LazyMap
 
     driver, device = offered.key[0], offered.device
-    attributes, capacities = Computed(lambda _: {}), Computed(lambda _: {})
+    attributes, capacities = LazyMap(lambda _: {}), LazyMap(lambda _: {})
     for name, attribute in device.attributes.items():
         domain, _, plain = name.rpartition("/")
         attributes.setdefault(domain or driver, {})[plain] = value_of(attribute, version_of)
@@ -67,7 +67,7 @@ def value_of(attribute: resource.DeviceAttribute, read_version: Callable[[str], 
     return None
 
 
-def attribute_of(offered: Offered, name: str) -> Any:
+def attribute_of(offered: PoolDevice, name: str) -> Any:
     """The value of an attribute by its full name, ``domain/name``; None if the device lacks it."""
     domain, _, plain = name.rpartition("/")
     attributes = offered.device.attributes
@@ -76,13 +76,13 @@ def attribute_of(offered: Offered, name: str) -> Any:
     return value_of(attributes[plain]) if domain == offered.key[0] and plain in attributes else None
 
 
-def tolerates(offered: Offered, tolerations: Iterable[resource.DeviceToleration]) -> bool:
+def tolerates(offered: PoolDevice, tolerations: Iterable[resource.DeviceToleration]) -> bool:
     """Whether a request tolerates the taints of the device."""
     known = list(tolerations)
     return all(
         any(_covers(toleration, taint) for toleration in known)
         for taint in offered.device.taints
-        if taint.effect in KEEP_AWAY
+        if taint.effect in BLOCKING_EFFECTS
     )
 
 
@@ -92,7 +92,7 @@ def _covers(toleration: resource.DeviceToleration, taint: resource.DeviceTaint) 
     return toleration.operator == "Exists" or (bool(toleration.key) and toleration.value == taint.value)
 
 
-def holds(offered: Offered, requirements: resource.CapacityRequirements) -> bool:
+def has_capacity(offered: PoolDevice, requirements: resource.CapacityRequirements) -> bool:
     """Whether the device has the capacities that are requested."""
     offers = offered.device.capacity
     return all(

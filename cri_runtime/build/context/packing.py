@@ -45,7 +45,7 @@ def tar_directory(context: Path, ignore: Ignore) -> Iterator[bytes]:
     yield b"\0" * tarfile.BLOCKSIZE * 2
 
 
-def joined(chunks: Iterable[bytes]) -> Iterator[bytes]:
+def coalesce(chunks: Iterable[bytes]) -> Iterator[bytes]:
     """Join small chunks, so that each message has a reasonable size."""
     data = bytearray()
     for chunk in chunks:

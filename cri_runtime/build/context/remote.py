@@ -42,10 +42,10 @@ def clone(context: str, opened: ExitStack) -> Path:
     if repository is None:
         raise BuildError(0, f"{context} is not a git repository URL")
     asyncio.run(fetch(repository, directory))
-    return inside(directory, repository.folder)
+    return resolve_subdirectory(directory, repository.folder)
 
 
-def inside(root: Path, name: str) -> Path:
+def resolve_subdirectory(root: Path, name: str) -> Path:
     """Resolve a directory below ``root``. The files are untrusted, so reject links that escape. Raises BuildError."""
     path = (root / name).resolve()
     if not path.is_dir() or not path.is_relative_to(root.resolve()):

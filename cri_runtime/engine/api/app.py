@@ -25,16 +25,16 @@ from cri_runtime.engine.api.wire import (
     ENGINE,
     NEWEST,
     OLDEST,
-    Hijacked,
-    answer,
-    discarded,
+    HijackedResponse,
+    discarded_input,
+    json_response,
     parse_version,
     version_of,
     warnings_of,
 )
 from cri_runtime.engine.engine import Engine
-from cri_runtime.engine.errors import FAILURES, BadRequest, NotModified, worded
-from knarr.redaction import redacted
+from cri_runtime.engine.errors import EXPECTED_ERRORS, BadRequest, NotModified, to_engine_error
+from knarr.redaction import redact
 
 log = logging.getLogger(__name__)
 
@@ -57,11 +57,11 @@ def application(engine: Engine) -> web.Application:
     return app
 
 
-def refusing(reason: str) -> web.Application:
+def unavailable_application(reason: str) -> web.Application:
     """Create an application that fails every request with ``reason``, for an engine that cannot start."""
 
     async def refuse(request: web.Request) -> web.Response:
-        response = answer({"message": reason}, 500)
+        response = json_response({"message": reason}, 500)
         response.force_close()
         return response
 
@@ -88,22 +88,22 @@ async def _handle_errors(request: web.Request, handler: Any) -> web.StreamRespon
     log.debug("request", extra={"method": request.method, "path": request.path})
     try:
         _check_version(request)
-        discarded(request).extend(parameters.unsupported(_route_of(request), request.query.items()))
+        discarded_input(request).extend(parameters.unsupported(_route_of(request), request.query.items()))
         return await handler(request)
     except NotModified:
         return web.Response(status=304)
     except web.HTTPException as err:
         is_unknown = err.status in (404, 405)
         status, text = (404, "page not found") if is_unknown else (err.status, err.text or err.reason)
-    except FAILURES as err:
-        status, text = worded(err).status, str(worded(err))
+    except EXPECTED_ERRORS as err:
+        status, text = to_engine_error(err).status, str(to_engine_error(err))
     except Exception as err:
         log.exception("request failed", extra={"method": request.method, "path": request.path})
         status, text = 500, f"internal error, see the runtime's log: {type(err).__name__}: {err}"
     if request.get("is_answered") and request.transport:  # only a broken stream can still report the failure
         request.transport.close()
-        return Hijacked()
-    return answer({"message": redacted(text)}, status)
+        return HijackedResponse()
+    return json_response({"message": redact(text)}, status)
 
 
 def _route_of(request: web.Request) -> str:

@@ -9,23 +9,23 @@ from typing import Any
 from aiohttp import web
 
 from cri_runtime.engine.api.wire import (
-    Hijacked,
-    Lines,
-    answer,
-    discarded,
+    HijackedResponse,
+    JsonLinesResponse,
+    bool_param,
+    discarded_input,
     engine_of,
     filters_of,
-    flag,
     hijack,
-    number,
+    int_param,
+    json_response,
     warnings_of,
 )
-from cri_runtime.engine.errors import FAILURES, BadRequest, Unsupported, worded
+from cri_runtime.engine.errors import EXPECTED_ERRORS, BadRequest, Unsupported, to_engine_error
 from cri_runtime.engine.images.names import new_name
-from cri_runtime.engine.images.registries import decoded, logins_of, platform_of
+from cri_runtime.engine.images.registries import decode_auth_header, logins_of, platform_of
 from cri_runtime.engine.shapes import Map, Pointer, conform
 from cri_runtime.images.errors import ImageError
-from knarr.redaction import redacted
+from knarr.redaction import redact
 from protos.knarr import images_pb2 as pb
 
 routes = web.RouteTableDef()
@@ -38,7 +38,7 @@ _running: dict["asyncio.Task[None]", str] = {}
 @routes.post("/build")
 async def build(request: web.Request) -> web.StreamResponse:
     """Build an image, with the classic builder's output, or with ``version=2`` BuildKit's."""
-    lines = Lines(request)
+    lines = JsonLinesResponse(request)
     task = asyncio.create_task(_build(request, lines))
     _running[task] = request.query.get("buildid", "")
     try:
@@ -47,8 +47,8 @@ async def build(request: web.Request) -> web.StreamResponse:
         if task in _running:  # the client has disconnected
             raise
         await lines.send(_error_line("context canceled"))
-    except (*FAILURES, ImageError) as err:
-        error = BadRequest(str(err)) if isinstance(err, ImageError) else worded(err)
+    except (*EXPECTED_ERRORS, ImageError) as err:
+        error = BadRequest(str(err)) if isinstance(err, ImageError) else to_engine_error(err)
         if not lines.prepared:
             raise error from err
         await lines.send(_error_line(str(error), getattr(err, "exit_code", 0)))
@@ -57,7 +57,7 @@ async def build(request: web.Request) -> web.StreamResponse:
     return lines
 
 
-async def _build(request: web.Request, lines: Lines) -> None:
+async def _build(request: web.Request, lines: JsonLinesResponse) -> None:
     engine, start, query = engine_of(request), _parse_build_request(request), request.query
     body, remote = request.content.iter_chunked(_CHUNK_BYTES), query.get("remote", "")
     if (version := query.get("version") or "1") not in ("1", "2"):
@@ -71,14 +71,14 @@ async def _build(request: web.Request, lines: Lines) -> None:
     from cri_runtime.engine.build import classic
 
     if outputs:
-        discarded(request).append("outputs")
-    return await classic.build(engine, start, remote, body, warnings_of(request), flag(request, "q"), lines.send)
+        discarded_input(request).append("outputs")
+    return await classic.build(engine, start, remote, body, warnings_of(request), bool_param(request, "q"), lines.send)
 
 
 def _parse_build_request(request: web.Request) -> pb.BuildStart:
     """Convert the query parameters to a request for the builder. Raises BadRequest, Unsupported."""
     query = request.query
-    if flag(request, "squash"):
+    if bool_param(request, "squash"):
         raise BadRequest("squash is only supported with experimental mode")
     if any(query.getall("securityopt", ())):
         raise BadRequest("The daemon on this platform does not support setting security options on build")
@@ -93,13 +93,13 @@ def _parse_build_request(request: web.Request) -> pb.BuildStart:
         build_args={name: value for name, value in args.items() if value is not None},
         labels=_json(request, "labels", Map(str)),
         target=query.get("target"),
-        no_cache=flag(request, "nocache"),
+        no_cache=bool_param(request, "nocache"),
         platform=platform_of(query.get("platform", "")),
-        pull=flag(request, "pull"),
+        pull=bool_param(request, "pull"),
         network="default" if network == "bridge" else network,
-        logins=logins_of(decoded(request.headers.get("X-Registry-Config", ""))),
+        logins=logins_of(decode_auth_header(request.headers.get("X-Registry-Config", ""))),
         hosts=[re.sub(r"(?<=[:=])host-gateway\Z", gateway, host) for host in query.getall("extrahosts", ())],
-        shm_bytes=min(max(number(request, "shmsize") or 0, 0), 1 << 62),
+        shm_bytes=min(max(int_param(request, "shmsize") or 0, 0), 1 << 62),
     )
 
 
@@ -111,7 +111,7 @@ def _json(request: web.Request, name: str, shape: Any) -> Any:
 
 
 def _error_line(message: str, exit_code: int = 0) -> dict[str, Any]:
-    code, text = {"code": exit_code} if exit_code else {}, redacted(message)
+    code, text = {"code": exit_code} if exit_code else {}, redact(message)
     return {"errorDetail": {**code, "message": text}, "error": text}
 
 
@@ -132,28 +132,28 @@ async def prune(request: web.Request) -> web.Response:
     from cri_runtime.engine.build import cache
 
     filters = filters_of(request, ("until", "id", "type"))
-    pruning = cache.Pruning(
-        flag(request, "all"),
+    pruning = cache.PruneOptions(
+        bool_param(request, "all"),
         filters.until() / 10**9,
         filters.get("id"),
         filters.get("type"),
-        number(request, "reserved-space") or number(request, "keep-storage") or 0,
-        number(request, "max-used-space") or 0,
-        number(request, "min-free-space") or 0,
+        int_param(request, "reserved-space") or int_param(request, "keep-storage") or 0,
+        int_param(request, "max-used-space") or 0,
+        int_param(request, "min-free-space") or 0,
     )
     removed, freed = await cache.prune(engine_of(request), pruning)
-    return answer({"CachesDeleted": [entry.id for entry in removed] or None, "SpaceReclaimed": freed})
+    return json_response({"CachesDeleted": [entry.id for entry in removed] or None, "SpaceReclaimed": freed})
 
 
 @routes.post("/session")
 async def session(request: web.Request) -> web.StreamResponse:
     """Hijack the connection for a BuildKit session."""
-    from cri_runtime.engine.build.buildkit.session import ID_HEADER, hold
+    from cri_runtime.engine.build.buildkit.session import ID_HEADER, serve_session
 
     _check_upgrade(request)
     async with hijack(request) as (reader, writer):
-        await hold(request.headers.get(ID_HEADER, ""), writer.transport, _chunks(reader))
-    return Hijacked()
+        await serve_session(request.headers.get(ID_HEADER, ""), writer.transport, _chunks(reader))
+    return HijackedResponse()
 
 
 @routes.post("/grpc")
@@ -164,7 +164,7 @@ async def grpc(request: web.Request) -> web.StreamResponse:
     _check_upgrade(request)
     async with hijack(request) as (reader, writer):
         await serve(engine_of(request), writer.transport, _chunks(reader))
-    return Hijacked()
+    return HijackedResponse()
 
 
 def _check_upgrade(request: web.Request) -> None:

@@ -26,7 +26,7 @@ def content_type(request: web.Request, tty: bool) -> str:
     return RAW if tty or version_of(request) < (1, 42) else MULTIPLEXED
 
 
-class Bare:
+class HijackedClient:
     """A hijacked connection. EOF on its input does not close it, because clients half-close early."""
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, tty: bool) -> None:
@@ -72,14 +72,14 @@ class Bare:
 
 
 @asynccontextmanager
-async def bare(request: web.Request, tty: bool) -> AsyncIterator[Bare]:
+async def hijack_client(request: web.Request, tty: bool) -> AsyncIterator[HijackedClient]:
     """Hijack the request's connection. If the client disconnects, the block exits without an error."""
     async with hijack(request, content_type(request, tty) if "Upgrade" in request.headers else RAW) as streams:
         with suppress(ConnectionError):
-            yield Bare(*streams, tty)
+            yield HijackedClient(*streams, tty)
 
 
-class Messages:
+class WebSocketClient:
     """A WebSocket connection. Messages have no stream header, so stdout and stderr are merged."""
 
     def __init__(self, socket: web.WebSocketResponse) -> None:

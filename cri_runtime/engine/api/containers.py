@@ -8,16 +8,16 @@ from aiohttp import web
 
 from cri_runtime.engine import events
 from cri_runtime.engine.api.wire import (
-    Lines,
-    answer,
+    JsonLinesResponse,
     body_of,
+    bool_param,
     container_of,
-    discarded,
-    done,
+    discarded_input,
     engine_of,
     filters_of,
-    flag,
-    number,
+    int_param,
+    json_response,
+    no_content,
     warnings_of,
 )
 from cri_runtime.engine.containers import settings, views
@@ -33,37 +33,43 @@ from protos.knarr import images_pb2
 
 routes = web.RouteTableDef()
 
-CREATION = {
+CREATE_REQUEST = {
     **settings.CONFIG,
     "HostConfig": settings.HOST_CONFIG,
     "NetworkingConfig": {"EndpointsConfig": Map(ENDPOINT)},
 }
-UPDATE = {**settings.RESOURCES, "RestartPolicy": settings.RESTART_POLICY}
+UPDATE_REQUEST = {**settings.RESOURCES, "RestartPolicy": settings.RESTART_POLICY}
 
 
 @routes.post("/containers/create")
 async def create(request: web.Request) -> web.Response:
-    config = await body_of(request, CREATION)
+    config = await body_of(request, CREATE_REQUEST)
     host, endpoints = config.pop("HostConfig"), config.pop("NetworkingConfig")["EndpointsConfig"] or {}
     name, platform = request.query.get("name", ""), request.query.get("platform", "")
     container, warnings = await engine_of(request).containers.create(name, config, host, endpoints, platform)
-    discarded(request).extend(option for endpoint in endpoints.values() for option in unsupported_options(endpoint))
-    return answer({"Id": container.id, "Warnings": warnings + warnings_of(request)}, 201)
+    discarded_input(request).extend(
+        option for endpoint in endpoints.values() for option in unsupported_options(endpoint)
+    )
+    return json_response({"Id": container.id, "Warnings": warnings + warnings_of(request)}, 201)
 
 
 @routes.get("/containers/json")
 async def list_containers(request: web.Request) -> web.Response:
-    engine, filters, limit = engine_of(request), filters_of(request, views.FILTERS), number(request, "limit") or 0
+    engine, filters, limit = engine_of(request), filters_of(request, views.FILTERS), int_param(request, "limit") or 0
     views.check_filters(filters)
-    is_all = flag(request, "all") or limit > 0 or any(name in filters for name in ("status", "before", "since"))
+    is_all = bool_param(request, "all") or limit > 0 or any(name in filters for name in ("status", "before", "since"))
     image_ids = await _descendants(engine, filters) if "ancestor" in filters else []
     containers = [
         container for container in engine.containers.all() if is_all or container.is_running or container.is_restarting
     ]
-    rows = [(container, views.listed(container, engine.networks.settings(container))) for container in containers]
-    rows = [pair for pair in rows if views.is_wanted(*pair, filters, engine.containers.find, image_ids)]
+    rows = [
+        (container, views.to_list_entry(container, engine.networks.settings(container))) for container in containers
+    ]
+    rows = [pair for pair in rows if views.matches_filters(*pair, filters, engine.containers.find, image_ids)]
     rows = rows[:limit] if limit > 0 else rows
-    return answer([row | await sizes(engine, container) if flag(request, "size") else row for container, row in rows])
+    return json_response(
+        [row | await sizes(engine, container) if bool_param(request, "size") else row for container, row in rows]
+    )
 
 
 async def _descendants(engine: Engine, filters: Filters) -> list[str]:
@@ -92,10 +98,10 @@ async def inspect(request: web.Request) -> web.Response:
     engine, container, spec = engine_of(request), container_of(request), {}
     with suppress(CallFailed):  # its attempt is being replaced
         spec = await engine.runtime.spec(container.cri_id)
-    document = views.inspected(
+    document = views.to_inspect_response(
         container, spec, engine.networks.settings(container), engine.streams.execs.ids_in(container)
     )
-    return answer(document | await sizes(engine, container) if flag(request, "size") else document)
+    return json_response(document | await sizes(engine, container) if bool_param(request, "size") else document)
 
 
 @routes.post("/containers/{name}/start")
@@ -107,25 +113,25 @@ async def start(request: web.Request) -> web.Response:
             "starting container with non-empty request body was deprecated since API v1.22 and removed in v1.24"
         )
     await engine_of(request).containers.start(container_of(request))
-    return done()
+    return no_content()
 
 
 @routes.post("/containers/{name}/stop")
 async def stop(request: web.Request) -> web.Response:
-    await engine_of(request).containers.stop(container_of(request), number(request, "t"), _signal_of(request))
-    return done()
+    await engine_of(request).containers.stop(container_of(request), int_param(request, "t"), _signal_of(request))
+    return no_content()
 
 
 @routes.post("/containers/{name}/restart")
 async def restart(request: web.Request) -> web.Response:
-    await engine_of(request).containers.restart(container_of(request), number(request, "t"), _signal_of(request))
-    return done()
+    await engine_of(request).containers.restart(container_of(request), int_param(request, "t"), _signal_of(request))
+    return no_content()
 
 
 @routes.post("/containers/{name}/kill")
 async def kill(request: web.Request) -> web.Response:
     await engine_of(request).containers.kill(container_of(request), _signal_of(request) or signal.SIGKILL)
-    return done()
+    return no_content()
 
 
 def _signal_of(request: web.Request) -> int:
@@ -135,20 +141,20 @@ def _signal_of(request: web.Request) -> int:
 @routes.post("/containers/{name}/{action:pause|unpause}")
 async def pause(request: web.Request) -> web.Response:
     engine_of(request).containers.pause(container_of(request), request.match_info["action"] == "pause")
-    return done()
+    return no_content()
 
 
 @routes.post("/containers/{name}/rename")
 async def rename(request: web.Request) -> web.Response:
     engine_of(request).containers.rename(container_of(request), request.query.get("name", ""))
-    return done()
+    return no_content()
 
 
 @routes.post("/containers/{name}/update")
 async def update(request: web.Request) -> web.Response:
-    changes = await body_of(request, UPDATE)
+    changes = await body_of(request, UPDATE_REQUEST)
     warnings = await engine_of(request).containers.update(container_of(request), changes)
-    return answer({"Warnings": warnings + warnings_of(request) or None})
+    return json_response({"Warnings": warnings + warnings_of(request) or None})
 
 
 @routes.post("/containers/{name}/wait")
@@ -157,7 +163,7 @@ async def wait(request: web.Request) -> web.StreamResponse:
     container, condition = container_of(request), request.query.get("condition") or "not-running"
     if condition not in ("not-running", "next-exit", "removed"):
         raise BadRequest(f'invalid condition: "{condition}"')
-    met, lines = engine_of(request).containers.wait(container, condition), Lines(request)
+    met, lines = engine_of(request).containers.wait(container, condition), JsonLinesResponse(request)
     try:
         await lines.begin()
         await met
@@ -170,10 +176,10 @@ async def wait(request: web.Request) -> web.StreamResponse:
 @routes.delete("/containers/{name}")
 async def remove(request: web.Request) -> web.Response:
     container = container_of(request)
-    if flag(request, "link"):
+    if bool_param(request, "link"):
         raise Conflict("Conflict, cannot remove the default link name of the container")
-    await engine_of(request).containers.remove(container, flag(request, "force"), flag(request, "v"))
-    return done()
+    await engine_of(request).containers.remove(container, bool_param(request, "force"), bool_param(request, "v"))
+    return no_content()
 
 
 @routes.post("/containers/prune")
@@ -189,20 +195,20 @@ async def prune(request: web.Request) -> web.Response:
                 removed.append(container.id)
                 freed += size
     engine.events.publish("container", "prune", "", {"reclaimed": str(freed)})
-    return answer({"ContainersDeleted": removed or None, "SpaceReclaimed": freed})
+    return json_response({"ContainersDeleted": removed or None, "SpaceReclaimed": freed})
 
 
 @routes.post("/knarr/shutdown")
 async def shut_down(request: web.Request) -> web.Response:
     """A knarr extension that ``ctl down`` calls before it stops the runtime. ``t`` limits the grace periods."""
     containers = engine_of(request).containers
-    await containers.shut_down(number(request, "t") or 0)
-    return answer({"Containers": len(containers.all())})
+    await containers.shut_down(int_param(request, "t") or 0)
+    return json_response({"Containers": len(containers.all())})
 
 
 @routes.get("/events")
 async def follow_events(request: web.Request) -> web.StreamResponse:
-    filters, lines = filters_of(request, events.FILTERS), Lines(request)
+    filters, lines = filters_of(request, events.FILTERS), JsonLinesResponse(request)
     since, until = (parse_time(text) if (text := request.query.get(name)) else None for name in ("since", "until"))
     if since and until and since > until:
         raise BadRequest(f"`since` time ({request.query['since']}) cannot be after `until` time")
@@ -210,6 +216,6 @@ async def follow_events(request: web.Request) -> web.StreamResponse:
         async for event in stream:
             if event is None:
                 await lines.begin()
-            elif events.is_wanted(event, filters):
+            elif events.matches_filters(event, filters):
                 await lines.send(event)
     return lines

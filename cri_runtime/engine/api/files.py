@@ -7,9 +7,9 @@ from contextlib import aclosing
 
 from aiohttp import web
 
-from cri_runtime.engine.api.wire import answer, container_of, engine_of, flag
+from cri_runtime.engine.api.wire import bool_param, container_of, engine_of, json_response
 from cri_runtime.engine.containers.record import Container
-from cri_runtime.engine.streams.files import cleaned, packed, stat_of
+from cri_runtime.engine.streams.files import clean_path, stat_of, stream_archive
 
 routes = web.RouteTableDef()
 
@@ -23,7 +23,7 @@ async def get_archive(request: web.Request) -> web.StreamResponse:
         headers = {"X-Docker-Container-Path-Stat": base64.b64encode(json.dumps(stat).encode()).decode()}
         if request.method == "HEAD":
             return web.Response(headers=headers)
-        response = await _send(request, root, cleaned(path), stat["name"], headers)
+        response = await _send(request, root, clean_path(path), stat["name"], headers)
     _publish(request, container, "archive-path")
     return response
 
@@ -35,7 +35,7 @@ async def put_archive(request: web.Request) -> web.Response:
     with tempfile.TemporaryFile(dir=container.directory) as archive:
         async for chunk in request.content.iter_any():
             archive.write(chunk)
-        as_user, replace = flag(request, "copyUIDGID"), not flag(request, "noOverwriteDirNonDir")
+        as_user, replace = bool_param(request, "copyUIDGID"), not bool_param(request, "noOverwriteDirNonDir")
         await engine_of(request).streams.files.put(container, path, archive, as_user, replace)
     _publish(request, container, "extract-to-dir")
     return web.Response()
@@ -54,12 +54,12 @@ async def export(request: web.Request) -> web.StreamResponse:
 @routes.get("/containers/{name}/changes")
 async def changes(request: web.Request) -> web.Response:
     """List the container's filesystem changes relative to its image."""
-    return answer(await engine_of(request).streams.files.changes(container_of(request)) or None)
+    return json_response(await engine_of(request).streams.files.changes(container_of(request)) or None)
 
 
 async def _send(request: web.Request, root: int, path: str, name: str, headers: dict[str, str]) -> web.StreamResponse:
     response = web.StreamResponse(headers={**headers, "Content-Type": "application/x-tar"})
-    async with aclosing(packed(root, path, name)) as chunks:
+    async with aclosing(stream_archive(root, path, name)) as chunks:
         async for chunk in chunks:
             await response.prepare(request)
             await response.write(chunk)

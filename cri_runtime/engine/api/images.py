@@ -6,22 +6,22 @@ from typing import Any
 from aiohttp import web
 
 from cri_runtime.engine.api.wire import (
-    Lines,
-    answer,
+    JsonLinesResponse,
     body_of,
-    discarded,
+    bool_param,
+    discarded_input,
     engine_of,
     filters_of,
-    flag,
+    json_response,
     version_of,
     warnings_of,
 )
 from cri_runtime.engine.containers.settings import CONFIG
-from cri_runtime.engine.errors import FAILURES, BadRequest, Unsupported, worded
+from cri_runtime.engine.errors import EXPECTED_ERRORS, BadRequest, Unsupported, to_engine_error
 from cri_runtime.engine.filters import Filters
 from cri_runtime.engine.images import creating, listing, names, registries
 from cri_runtime.engine.shapes import NoAction
-from knarr.redaction import redacted
+from knarr.redaction import redact
 from protos.knarr import images_pb2 as pb
 
 routes = web.RouteTableDef()
@@ -30,7 +30,7 @@ AUTH = {
     **dict.fromkeys(("username", "password", "auth", "serveraddress", "identitytoken", "registrytoken"), str),
     "email": NoAction,
 }
-COMMITTED = (
+IMAGE_CONFIG_FIELDS = (
     *("User", "Env", "Entrypoint", "Cmd", "WorkingDir", "StopSignal", "Volumes", "ExposedPorts", "Labels", "Shell"),
     *("Healthcheck", "OnBuild"),
 )
@@ -42,7 +42,9 @@ async def _list(request: web.Request) -> web.Response:
     filters, version = filters_of(request, listing.LIST_FILTERS), version_of(request)
     if version < (1, 41) and (pattern := request.query.get("filter")):
         filters = Filters({name: filters.get(name) for name in listing.LIST_FILTERS} | {"reference": [pattern]})
-    return answer(await listing.summaries(engine_of(request), filters, version, flag(request, "shared-size")))
+    return json_response(
+        await listing.summaries(engine_of(request), filters, version, bool_param(request, "shared-size"))
+    )
 
 
 @routes.get("/images/search")
@@ -64,12 +66,12 @@ async def _save(request: web.Request) -> web.StreamResponse:
 @routes.get("/images/{name:.+}/json")
 async def _inspect(request: web.Request) -> web.Response:
     name = await _require_platform(request, request.match_info["name"])
-    return answer(await listing.document(engine_of(request), name, version_of(request)))
+    return json_response(await listing.document(engine_of(request), name, version_of(request)))
 
 
 @routes.get("/images/{name:.+}/history")
 async def _history(request: web.Request) -> web.Response:
-    return answer(
+    return json_response(
         await listing.history(engine_of(request), await _require_platform(request, request.match_info["name"]))
     )
 
@@ -84,12 +86,12 @@ async def _tag(request: web.Request) -> web.Response:
 @routes.delete("/images/{name:.+}")
 async def _remove(request: web.Request) -> web.Response:
     name = await _require_platform(request, request.match_info["name"], "platforms")
-    return answer(await names.remove(engine_of(request), name, flag(request, "force")))
+    return json_response(await names.remove(engine_of(request), name, bool_param(request, "force")))
 
 
 @routes.post("/images/prune")
 async def _prune(request: web.Request) -> web.Response:
-    return answer(await listing.prune(engine_of(request), filters_of(request, listing.PRUNE_FILTERS)))
+    return json_response(await listing.prune(engine_of(request), filters_of(request, listing.PRUNE_FILTERS)))
 
 
 @routes.post("/images/create")
@@ -98,12 +100,12 @@ async def _create(request: web.Request) -> web.StreamResponse:
     platform = registries.platform_of(query.get("platform", ""))
     if query.get("fromImage"):
         reference = names.reference_of(query["fromImage"], query.get("tag", ""))
-        return await _progress(request, registries.pull(engine, reference, platform, _login(request)))
+        return await _stream_progress(request, registries.pull(engine, reference, platform, _login(request)))
     if not (source := query.get("fromSrc")):
         raise BadRequest("specify an image to pull in fromImage, or an archive to import in fromSrc")
     url = "" if source == "-" else source if "://" in source else f"http://{source}"
     start = pb.ImportStart(image=_new_image(request, "message"), platform=platform, url=url)
-    lines = Lines(request)
+    lines = JsonLinesResponse(request)
     await lines.send({"status": await creating.import_archive(engine, start, _body(request))})
     return lines
 
@@ -114,12 +116,12 @@ async def _push(request: web.Request) -> web.StreamResponse:
     if reference.digest:
         raise BadRequest("cannot push a digest reference")
     await _require_platform(request, str(reference))
-    return await _progress(request, registries.push(engine_of(request), reference, _login(request)))
+    return await _stream_progress(request, registries.push(engine_of(request), reference, _login(request)))
 
 
 @routes.post("/images/load")
 async def _load(request: web.Request) -> web.StreamResponse:
-    return await _progress(request, creating.load(engine_of(request), _body(request)), is_streamed=True)
+    return await _stream_progress(request, creating.load(engine_of(request), _body(request)), is_streamed=True)
 
 
 @routes.post("/commit")
@@ -127,21 +129,23 @@ async def _commit(request: web.Request) -> web.Response:
     engine = engine_of(request)
     container = engine.containers.find(request.query.get("container", ""))
     new, config = _new_image(request, "comment"), await body_of(request, CONFIG)
-    discarded(request).extend(name for name, value in config.items() if value and name not in COMMITTED)
-    return answer({"Id": await creating.commit(engine, container, new, config, flag(request, "pause", True))}, 201)
+    discarded_input(request).extend(name for name, value in config.items() if value and name not in IMAGE_CONFIG_FIELDS)
+    return json_response(
+        {"Id": await creating.commit(engine, container, new, config, bool_param(request, "pause", True))}, 201
+    )
 
 
 @routes.post("/auth")
 async def _auth(request: web.Request) -> web.Response:
     config = await body_of(request, AUTH)
     await registries.check_login(engine_of(request), config["serveraddress"], registries.login_of(config))
-    return answer({"IdentityToken": "", "Status": "Login Succeeded"})
+    return json_response({"IdentityToken": "", "Status": "Login Succeeded"})
 
 
 @routes.get("/distribution/{name:.+}/json")
 async def _distribution(request: web.Request) -> web.Response:
     reference = names.reference_of(request.match_info["name"]).with_default_tag()
-    return answer(await registries.distribution(engine_of(request), reference, _login(request)))
+    return json_response(await registries.distribution(engine_of(request), reference, _login(request)))
 
 
 async def _require_platform(request: web.Request, name: str, parameter: str = "platform") -> str:
@@ -152,7 +156,7 @@ async def _require_platform(request: web.Request, name: str, parameter: str = "p
 
 
 def _login(request: web.Request) -> pb.Auth | None:
-    return registries.login_of(registries.decoded(request.headers.get("X-Registry-Auth", "")))
+    return registries.login_of(registries.decode_auth_header(request.headers.get("X-Registry-Auth", "")))
 
 
 def _new_image(request: web.Request, comment: str) -> pb.NewImage:
@@ -167,20 +171,22 @@ def _body(request: web.Request) -> AsyncIterator[bytes]:
     return request.content.iter_chunked(_CHUNK_BYTES)
 
 
-async def _progress(request: web.Request, work: AsyncIterator[dict[str, Any]], is_streamed: bool = False) -> Lines:
+async def _stream_progress(
+    request: web.Request, work: AsyncIterator[dict[str, Any]], is_streamed: bool = False
+) -> JsonLinesResponse:
     """Stream the JSON lines of ``work``, preceded by the request's warnings.
 
     An error is sent as the last line. Before the first line it sets the HTTP status instead, unless ``is_streamed``.
     """
-    lines = Lines(request)
+    lines = JsonLinesResponse(request)
     try:
         async for line in work:
             for text in () if lines.prepared else warnings_of(request):
                 await lines.send({"status": f"Warning: {text}"})
             await lines.send(line)
-    except FAILURES as err:
+    except EXPECTED_ERRORS as err:
         if not lines.prepared and not is_streamed:
             raise
-        message = redacted(str(worded(err)))
+        message = redact(str(to_engine_error(err)))
         await lines.send({"errorDetail": {"message": message}, "error": message})
     return lines

@@ -3,13 +3,13 @@
 from aiohttp import web
 
 from cri_runtime.engine.api.wire import (
-    answer,
     body_of,
     container_of,
-    discarded,
-    done,
+    discarded_input,
     engine_of,
     filters_of,
+    json_response,
+    no_content,
     version_of,
     warnings_of,
 )
@@ -20,7 +20,7 @@ from cri_runtime.engine.networks import endpoints
 from cri_runtime.engine.networks.definition import REQUEST, Network, unsupported_settings
 from cri_runtime.engine.networks.networks import Networks
 from cri_runtime.engine.shapes import NoAction
-from cri_runtime.finishing import to_its_end
+from cri_runtime.finishing import shielded
 
 routes = web.RouteTableDef()
 
@@ -39,23 +39,25 @@ async def list_networks(request: web.Request) -> web.Response:
     selected = [
         network
         for network in networks.catalog.all()
-        if filters.finds("name", network.name)
-        and filters.finds("id", network.id)
+        if filters.matches_regex("name", network.name)
+        and filters.matches_regex("id", network.id)
         and filters.has_labels(network.labels)
         and filters.matches("driver", network.driver)
         and filters.matches("scope", "local")
         and filters.matches("type", "builtin" if network.is_predefined else "custom")
         and is_dangling in (None, networks.is_dangling(network))
     ]
-    return answer([_document(network, networks if version_of(request) < (1, 28) else None) for network in selected])
+    return json_response(
+        [_document(network, networks if version_of(request) < (1, 28) else None) for network in selected]
+    )
 
 
 @routes.post("/networks/create")
 async def create(request: web.Request) -> web.Response:
     body = await body_of(request, REQUEST)
-    network = await to_its_end(engine_of(request).networks.catalog.create(body))
-    discarded(request).extend(unsupported_settings(body))
-    return answer({"Id": network.id, "Warning": " ".join(warnings_of(request))}, 201)
+    network = await shielded(engine_of(request).networks.catalog.create(body))
+    discarded_input(request).extend(unsupported_settings(body))
+    return json_response({"Id": network.id, "Warning": " ".join(warnings_of(request))}, 201)
 
 
 @routes.post("/networks/prune")
@@ -64,10 +66,10 @@ async def prune(request: web.Request) -> web.Response:
     engine, until, removed = engine_of(request), filters.until(), []
     for network in engine.networks.catalog.all():
         if engine.networks.is_dangling(network) and network.created_at < until and filters.has_labels(network.labels):
-            await to_its_end(engine.networks.remove(network.id))
+            await shielded(engine.networks.remove(network.id))
             removed.append(network.name)
     engine.events.publish("network", "prune", "", {"reclaimed": "0"})
-    return answer({"NetworksDeleted": removed or None})
+    return json_response({"NetworksDeleted": removed or None})
 
 
 @routes.get("/networks/{name:.+}")
@@ -75,22 +77,22 @@ async def inspect(request: web.Request) -> web.Response:
     networks, name = engine_of(request).networks, request.match_info["name"]
     if request.query.get("scope", "") not in ("", "local"):
         raise NotFound(f"network {name} not found")
-    return answer(_document(networks.catalog.find(name), networks))
+    return json_response(_document(networks.catalog.find(name), networks))
 
 
 @routes.delete("/networks/{name:.+}")
 async def remove(request: web.Request) -> web.Response:
-    await to_its_end(engine_of(request).networks.remove(request.match_info["name"]))
-    return done()
+    await shielded(engine_of(request).networks.remove(request.match_info["name"]))
+    return no_content()
 
 
 @routes.post("/networks/{name:.+}/connect")
 async def connect(request: web.Request) -> web.Response:
     engine, body = engine_of(request), await body_of(request, CONNECT)
-    discarded(request).extend(endpoints.unsupported_options(body["EndpointConfig"]))
+    discarded_input(request).extend(endpoints.unsupported_options(body["EndpointConfig"]))
     container = engine.containers.find(body["Container"])
-    async with engine.containers.changing(container):
-        await to_its_end(engine.networks.connect(container, request.match_info["name"], body["EndpointConfig"]))
+    async with engine.containers.locked(container):
+        await shielded(engine.networks.connect(container, request.match_info["name"], body["EndpointConfig"]))
     return web.Response()
 
 
@@ -98,17 +100,17 @@ async def connect(request: web.Request) -> web.Response:
 async def disconnect(request: web.Request) -> web.Response:
     engine, body = engine_of(request), await body_of(request, DISCONNECT)
     container = engine.containers.find(body["Container"])
-    async with engine.containers.changing(container):
-        await to_its_end(engine.networks.disconnect(container, request.match_info["name"]))
+    async with engine.containers.locked(container):
+        await shielded(engine.networks.disconnect(container, request.match_info["name"]))
     return web.Response()
 
 
 @routes.delete("/containers/{name}/{alias}")
 async def remove_link(request: web.Request) -> web.Response:
     engine, container = engine_of(request), container_of(request)
-    async with engine.containers.changing(container):
+    async with engine.containers.locked(container):
         engine.networks.unlink(container, request.match_info["alias"])
-    return done()
+    return no_content()
 
 
 def _document(network: Network, networks: Networks | None) -> Document:
@@ -116,7 +118,9 @@ def _document(network: Network, networks: Networks | None) -> Document:
     containers = {}
     for member in networks.members(network) if networks else ():
         container = member.container
-        endpoint = endpoints.shown(container, container.endpoints[network.name], network, member.ips(network))
+        endpoint = endpoints.endpoint_settings(
+            container, container.endpoints[network.name], network, member.ips(network)
+        )
         containers[container.id] = {
             "Name": container.name,
             "EndpointID": endpoint["EndpointID"],

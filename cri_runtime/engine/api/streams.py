@@ -5,15 +5,24 @@ from typing import Any
 
 from aiohttp import web
 
-from cri_runtime.engine.api.clients import Messages, bare, content_type, frame
-from cri_runtime.engine.api.wire import Hijacked, Lines, answer, body_of, container_of, engine_of, flag, number
+from cri_runtime.engine.api.clients import WebSocketClient, content_type, frame, hijack_client
+from cri_runtime.engine.api.wire import (
+    HijackedResponse,
+    JsonLinesResponse,
+    body_of,
+    bool_param,
+    container_of,
+    engine_of,
+    int_param,
+    json_response,
+)
 from cri_runtime.engine.containers.record import Container
 from cri_runtime.engine.errors import BadRequest
 from cri_runtime.engine.filters import parse_time
 from cri_runtime.engine.streams import execs
-from cri_runtime.engine.streams.logs import Wanted, details_of
-from cri_runtime.engine.streams.streams import Attach
-from cri_runtime.engine.streams.taps import Tap, parse_keys
+from cri_runtime.engine.streams.logs import LogOptions, details_of
+from cri_runtime.engine.streams.streams import AttachOptions
+from cri_runtime.engine.streams.taps import OutputBuffer, parse_keys
 from knarr.streams.channels import STDERR, STDOUT
 
 routes = web.RouteTableDef()
@@ -28,10 +37,10 @@ async def attach(request: web.Request) -> web.StreamResponse:
     container = container_of(request)
     async with (
         engine_of(request).streams.attached(container, _parse_attach_options(request, default=False)) as serve,
-        bare(request, container.config["Tty"]) as client,
+        hijack_client(request, container.config["Tty"]) as client,
     ):
         await serve(client)
-    return Hijacked()
+    return HijackedResponse()
 
 
 @routes.get("/containers/{name}/attach/ws")
@@ -43,19 +52,21 @@ async def attach_by_websocket(request: web.Request) -> web.StreamResponse:
     ) as serve:
         await socket.prepare(request)
         with suppress(ConnectionError):
-            await serve(Messages(socket))
+            await serve(WebSocketClient(socket))
     await socket.close()
     return socket
 
 
-def _parse_attach_options(request: web.Request, default: bool) -> Attach:
+def _parse_attach_options(request: web.Request, default: bool) -> AttachOptions:
     keys = parse_keys(request.query.get("detachKeys", ""))
-    stdin = flag(request, "stdin", default)
-    return Attach(_outputs(request, default), stdin, keys, flag(request, "logs"), flag(request, "stream"))
+    stdin = bool_param(request, "stdin", default)
+    return AttachOptions(
+        _outputs(request, default), stdin, keys, bool_param(request, "logs"), bool_param(request, "stream")
+    )
 
 
 def _outputs(request: web.Request, default: bool = False) -> list[int]:
-    return [stream for stream, name in ((STDOUT, "stdout"), (STDERR, "stderr")) if flag(request, name, default)]
+    return [stream for stream, name in ((STDOUT, "stdout"), (STDERR, "stderr")) if bool_param(request, name, default)]
 
 
 @routes.post("/containers/{name}/resize")
@@ -66,7 +77,7 @@ async def resize(request: web.Request) -> web.Response:
 
 
 def _size_of(request: web.Request) -> tuple[int, int]:
-    width, height = number(request, "w"), number(request, "h")
+    width, height = int_param(request, "w"), int_param(request, "h")
     if width is None or height is None or not (0 <= width < 1 << 16 and 0 <= height < 1 << 16):
         raise BadRequest("invalid resize: w and h must be numbers from 0 to 65535")
     return width, height
@@ -76,7 +87,7 @@ def _size_of(request: web.Request) -> tuple[int, int]:
 async def create_exec(request: web.Request) -> web.Response:
     """Create an exec instance."""
     config = await body_of(request, execs.CONFIG)
-    return answer({"Id": engine_of(request).streams.execs.create(container_of(request), config).id}, 201)
+    return json_response({"Id": engine_of(request).streams.execs.create(container_of(request), config).id}, 201)
 
 
 @routes.post("/exec/{id}/start")
@@ -91,13 +102,13 @@ async def start_exec(request: web.Request) -> web.StreamResponse:
         if command.failure:
             raise BadRequest(command.failure)
         return web.Response()
-    commands.start(command, tap := Tap(command.streams))
+    commands.start(command, tap := OutputBuffer(command.streams))
     try:
-        async with bare(request, options["Tty"]) as client:
+        async with hijack_client(request, options["Tty"]) as client:
             await commands.serve(command, tap, client)
     finally:
         tap.end()
-    return Hijacked()
+    return HijackedResponse()
 
 
 @routes.post("/exec/{id}/resize")
@@ -110,7 +121,7 @@ async def resize_exec(request: web.Request) -> web.Response:
 @routes.get("/exec/{id}/json")
 async def inspect_exec(request: web.Request) -> web.Response:
     """Inspect an exec instance."""
-    return answer(_exec_of(request).document())
+    return json_response(_exec_of(request).document())
 
 
 def _exec_of(request: web.Request) -> execs.Exec:
@@ -124,7 +135,9 @@ async def logs(request: web.Request) -> web.StreamResponse:
         raise BadRequest("Bad parameters: you must choose at least one stream")
     container = container_of(request)
     tty = container.config["Tty"]
-    batches = engine_of(request).streams.log_of(container, _wanted(request, container), flag(request, "follow"))
+    batches = engine_of(request).streams.log_of(
+        container, _parse_log_options(request, container), bool_param(request, "follow")
+    )
     response = web.StreamResponse(headers={"Content-Type": content_type(request, tty)})
     async with aclosing(batches):
         async for batch in batches:
@@ -134,30 +147,34 @@ async def logs(request: web.Request) -> web.StreamResponse:
     return response
 
 
-def _wanted(request: web.Request, container: Container) -> Wanted:
+def _parse_log_options(request: web.Request, container: Container) -> LogOptions:
     tail, config = request.query.get("tail", ""), container.config
     details = details_of(container.host["LogConfig"]["Config"] or {}, config["Labels"] or {}, config["Env"] or [])
-    return Wanted(
+    return LogOptions(
         _outputs(request),
         tail=int(tail) if tail.isdecimal() else -1,
         since_ns=parse_time(request.query.get("since") or "0"),
         until_ns=parse_time(request.query.get("until") or "0"),
-        timestamps=flag(request, "timestamps"),
-        details=details if flag(request, "details") else None,
+        timestamps=bool_param(request, "timestamps"),
+        details=details if bool_param(request, "details") else None,
     )
 
 
 @routes.get("/containers/{name}/stats")
 async def stats(request: web.Request) -> web.StreamResponse:
     """Send a container's resource usage every second, or once. A single response takes two samples unless one-shot."""
-    container, stream, one_shot = container_of(request), flag(request, "stream", True), flag(request, "one-shot")
+    container, stream, one_shot = (
+        container_of(request),
+        bool_param(request, "stream", True),
+        bool_param(request, "one-shot"),
+    )
     if stream and one_shot:
         raise BadRequest("cannot have stream=true and one-shot=true")
     async with aclosing(engine_of(request).streams.stats_of(container)) as samples:
         if not stream:
             first: Any = await anext(samples)
-            return answer(await anext(samples, first) if container.is_running and not one_shot else first)
-        lines = Lines(request)
+            return json_response(await anext(samples, first) if container.is_running and not one_shot else first)
+        lines = JsonLinesResponse(request)
         async for sample in samples:
             await lines.send(sample)
     return lines
@@ -166,4 +183,4 @@ async def stats(request: web.Request) -> web.StreamResponse:
 @routes.get("/containers/{name}/top")
 async def top(request: web.Request) -> web.Response:
     """List a container's processes, with the host's process ids."""
-    return answer(await engine_of(request).streams.top(container_of(request), request.query.get("ps_args", "")))
+    return json_response(await engine_of(request).streams.top(container_of(request), request.query.get("ps_args", "")))

@@ -2,7 +2,7 @@
 
 from aiohttp import web
 
-from cri_runtime.engine.api.wire import answer
+from cri_runtime.engine.api.wire import json_response
 from cri_runtime.engine.errors import NotFound, Unavailable, Unsupported
 
 routes = web.RouteTableDef()
@@ -35,7 +35,7 @@ async def _update_volume(request: web.Request) -> web.Response:
 
 @routes.get("/plugins")
 async def _plugins(request: web.Request) -> web.Response:
-    return answer([])
+    return json_response([])
 
 
 @routes.get("/plugins/privileges")

@@ -13,7 +13,7 @@ from aiohttp import web
 
 from cri_runtime.cgroups import detect
 from cri_runtime.engine.api.containers import sizes
-from cri_runtime.engine.api.wire import NEWEST, OLDEST, answer, engine_of, version_of
+from cri_runtime.engine.api.wire import NEWEST, OLDEST, engine_of, json_response, version_of
 from cri_runtime.engine.build import cache
 from cri_runtime.engine.containers import views
 from cri_runtime.engine.containers.settings import LOG_DRIVERS
@@ -49,7 +49,9 @@ async def _version(request: web.Request) -> web.Response:
         {"Name": "Engine", "Version": DOCKER_VERSION, "Details": {**details, "Experimental": "false"}},
         {"Name": "knarr", "Version": knarr_version},
     ]
-    return answer({"Platform": {"Name": "knarr"}, "Components": components, "Version": DOCKER_VERSION, **details})
+    return json_response(
+        {"Platform": {"Name": "knarr"}, "Components": components, "Version": DOCKER_VERSION, **details}
+    )
 
 
 @routes.get("/info")
@@ -60,7 +62,7 @@ async def _info(request: web.Request) -> web.Response:
     images = (await engine.runtime.cri_images.ListImages(cri.ListImagesRequest())).images
     hub = {"Name": "docker.io", "Mirrors": [], "Secure": True, "Official": True}
     swarm = {"NodeID": "", "NodeAddr": "", "LocalNodeState": "inactive", "ControlAvailable": False, "Error": ""}
-    return answer(
+    return json_response(
         {
             "ID": str(uuid.uuid5(uuid.NAMESPACE_URL, f"file://{os.uname().nodename}{engine.state_dir}")),
             "Containers": states.total(),
@@ -86,13 +88,13 @@ async def _info(request: web.Request) -> web.Response:
             "ExperimentalBuild": False,
             "Labels": [],
             "Warnings": engine.warnings or None,
-            **_machine(),
+            **_host_info(),
             **_limits(),
         }
     )
 
 
-def _machine() -> dict[str, Any]:
+def _host_info() -> dict[str, Any]:
     system, distribution = os.uname(), {}
     with suppress(OSError):
         distribution = platform.freedesktop_os_release()
@@ -137,7 +139,7 @@ async def _disk_usage(request: web.Request) -> web.Response:
         usage["Images"] = await listing.summaries(engine, Filters({}), version_of(request), True, containers=True)
     if "container" in kinds:
         usage["Containers"] = [
-            views.listed(container, engine.networks.settings(container)) | await sizes(engine, container)
+            views.to_list_entry(container, engine.networks.settings(container)) | await sizes(engine, container)
             for container in engine.containers.all()
         ]
     if "volume" in kinds:
@@ -151,7 +153,7 @@ async def _disk_usage(request: web.Request) -> web.Response:
         ]
     if "build-cache" in kinds:
         usage["BuildCache"] = await _build_cache(engine)
-    return answer(usage)
+    return json_response(usage)
 
 
 async def _build_cache(engine: Engine) -> list[dict[str, Any]]:

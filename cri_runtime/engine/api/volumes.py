@@ -4,12 +4,21 @@ from contextlib import suppress
 
 from aiohttp import web
 
-from cri_runtime.engine.api.wire import answer, body_of, done, engine_of, filters_of, flag, version_of, warnings_of
+from cri_runtime.engine.api.wire import (
+    body_of,
+    bool_param,
+    engine_of,
+    filters_of,
+    json_response,
+    no_content,
+    version_of,
+    warnings_of,
+)
 from cri_runtime.engine.errors import Conflict, NotFound, Unsupported
 from cri_runtime.engine.shapes import Map
 
 routes = web.RouteTableDef()
-NEW = {"Name": str, "Driver": str, "DriverOpts": Map(str), "Labels": Map(str), "ClusterVolumeSpec": object}
+CREATE_REQUEST = {"Name": str, "Driver": str, "DriverOpts": Map(str), "Labels": Map(str), "ClusterVolumeSpec": object}
 
 
 @routes.get("/volumes")
@@ -19,36 +28,36 @@ async def _list(request: web.Request) -> web.Response:
     documents = [
         volume.document
         for volume in volumes.all()
-        if filters.finds("name", volume.name)
-        and filters.finds("driver", "local")
+        if filters.matches_regex("name", volume.name)
+        and filters.matches_regex("driver", "local")
         and filters.has_labels(volume.labels)
         and dangling in (None, not volumes.users(volume.name))
     ]
-    return answer({"Volumes": documents, "Warnings": warnings_of(request) or None})
+    return json_response({"Volumes": documents, "Warnings": warnings_of(request) or None})
 
 
 @routes.post("/volumes/create")
 async def _create(request: web.Request) -> web.Response:
-    body = await body_of(request, NEW)
+    body = await body_of(request, CREATE_REQUEST)
     if body["ClusterVolumeSpec"]:
         raise Unsupported("ClusterVolumeSpec is not supported: cluster volumes need a swarm")
     if (driver := body["Driver"]) not in ("", "local"):
         raise NotFound(f'create {body["Name"]}: error looking up volume plugin {driver}: plugin "{driver}" not found')
-    return answer(
+    return json_response(
         engine_of(request).volumes.create(body["Name"], body["Labels"] or {}, body["DriverOpts"] or {}).document, 201
     )
 
 
 @routes.get("/volumes/{name:.+}")
 async def _inspect(request: web.Request) -> web.Response:
-    return answer(engine_of(request).volumes.get(request.match_info["name"]).document)
+    return json_response(engine_of(request).volumes.get(request.match_info["name"]).document)
 
 
 @routes.delete("/volumes/{name:.+}")
 async def _remove(request: web.Request) -> web.Response:
-    with suppress(*([NotFound] if flag(request, "force") else [])):
+    with suppress(*([NotFound] if bool_param(request, "force") else [])):
         await engine_of(request).volumes.remove(request.match_info["name"])
-    return done()
+    return no_content()
 
 
 @routes.post("/volumes/prune")
@@ -60,4 +69,4 @@ async def _prune(request: web.Request) -> web.Response:
             "restore or delete it and restart the runtime, or remove volumes by name"
         )
     names, freed = await engine_of(request).volumes.prune(filters, filters.flag("all") or version_of(request) < (1, 42))
-    return answer({"VolumesDeleted": names, "SpaceReclaimed": freed})
+    return json_response({"VolumesDeleted": names, "SpaceReclaimed": freed})

@@ -41,14 +41,14 @@ def parse_version(text: str) -> tuple[int, ...]:
     return tuple(int(part or 0) for part in text.split("."))
 
 
-def flag(request: web.Request, name: str, default: bool = False) -> bool:
+def bool_param(request: web.Request, name: str, default: bool = False) -> bool:
     """Parse a boolean query parameter."""
     if name not in request.query:
         return default
     return request.query[name].strip().lower() not in ("", "0", "no", "false", "none")
 
 
-def number(request: web.Request, name: str) -> int | None:
+def int_param(request: web.Request, name: str) -> int | None:
     """Parse an integer query parameter. Return None if it is absent or empty. Raises BadRequest."""
     text = request.query.get(name)
     try:
@@ -62,7 +62,7 @@ def filters_of(request: web.Request, allowed: Collection[str]) -> Filters:
     return Filters.parse(request.query.get("filters", ""), allowed)
 
 
-def discarded(request: web.Request) -> list[str]:
+def discarded_input(request: web.Request) -> list[str]:
     """The request's parameters and fields that have no effect. A handler may add to the list.
 
     The response names them in ``Warning`` headers, and also in its body where Docker's API has a place for warnings.
@@ -73,7 +73,7 @@ def discarded(request: web.Request) -> list[str]:
 
 def warnings_of(request: web.Request) -> list[str]:
     """Return a warning for each of :func:`discarded_input`."""
-    return [discard_warning(name) for name in dict.fromkeys(discarded(request))]
+    return [discard_warning(name) for name in dict.fromkeys(discarded_input(request))]
 
 
 async def body_of(request: web.Request, shape: Any) -> Any:
@@ -86,18 +86,18 @@ async def body_of(request: web.Request, shape: Any) -> Any:
         body = conform(document, shape)
     except (ValueError, RecursionError) as err:
         raise BadRequest(f"invalid JSON: {err}") from None
-    names = discarded(request)
+    names = discarded_input(request)
     names[:] = [name for name in names if name not in (document or ())]  # dockerode repeats the body in the query
     names += unknown_fields(document, shape)
     return body
 
 
-def answer(document: Any, status: int = 200) -> web.Response:
+def json_response(document: Any, status: int = 200) -> web.Response:
     """A response with one JSON document."""
     return web.Response(body=_line(document), status=status, content_type="application/json")
 
 
-def done() -> web.Response:
+def no_content() -> web.Response:
     """A response without content."""
     return web.Response(status=204)
 
@@ -106,7 +106,7 @@ def _line(document: Any) -> bytes:
     return json.dumps(document, ensure_ascii=False, separators=(",", ":")).encode(errors="replace") + b"\n"
 
 
-class Lines(web.StreamResponse):
+class JsonLinesResponse(web.StreamResponse):
     """A stream of JSON lines. Until the first line is sent, an error in the handler still sets the HTTP status."""
 
     def __init__(self, request: web.Request) -> None:
@@ -123,7 +123,7 @@ class Lines(web.StreamResponse):
         await self.write(_line(document))
 
 
-class Hijacked(web.StreamResponse):
+class HijackedResponse(web.StreamResponse):
     """What a handler returns after :func:`hijack`: there is nothing more to send."""
 
     async def prepare(self, request: web.BaseRequest) -> None:

@@ -14,8 +14,8 @@ from cri_runtime.build.context.packing import CHUNK_BYTES, HEAD_BYTES, is_archiv
 from cri_runtime.build.parser import BYTES_MAX
 from cri_runtime.engine.engine import Engine
 from cri_runtime.engine.errors import BadRequest
-from cri_runtime.finishing import to_its_end
-from knarr.redaction import redacted
+from cri_runtime.finishing import shielded
+from knarr.redaction import redact
 from knarr.rpc.calls import CallFailed
 from protos.knarr import images_pb2 as pb
 
@@ -48,7 +48,7 @@ def new_spool(engine: Engine, stack: ExitStack) -> IO[bytes]:
     return stack.enter_context(tempfile.TemporaryFile(dir=engine.state_dir))
 
 
-async def spooled(engine: Engine, stack: ExitStack, chunks: AsyncIterable[bytes]) -> IO[bytes]:
+async def spool_stream(engine: Engine, stack: ExitStack, chunks: AsyncIterable[bytes]) -> IO[bytes]:
     """Write a stream to a temporary file, which is closed with ``stack``."""
     spool = new_spool(engine, stack)
     async for chunk in chunks:
@@ -60,7 +60,7 @@ async def spooled(engine: Engine, stack: ExitStack, chunks: AsyncIterable[bytes]
 async def fetch(engine: Engine, stack: ExitStack, url: str) -> IO[bytes]:
     """Download a URL, or clone a git repository as a tar archive. Raises BadRequest, BuildError."""
     if not remote.is_url(url) and not remote.is_repository(url):
-        raise BadRequest(f'unsupported context "{redacted(url)}": specify a git repository or an HTTP or HTTPS URL')
+        raise BadRequest(f'unsupported context "{redact(url)}": specify a git repository or an HTTP or HTTPS URL')
     spool = new_spool(engine, stack)
 
     def work() -> None:
@@ -95,4 +95,4 @@ async def temporary_tag(engine: Engine) -> AsyncIterator[str]:
     try:
         yield tag
     finally:
-        await to_its_end(remove())  # the client may disconnect during the removal
+        await shielded(remove())  # the client may disconnect during the removal

@@ -9,7 +9,7 @@ from protos.knarr import images_pb2 as pb
 
 
 @dataclass(frozen=True)
-class Pruning:
+class PruneOptions:
     """Selects the entries to remove. Without a size limit, all entries that match the filters are removed."""
 
     everything: bool = False
@@ -59,7 +59,7 @@ async def entries(engine: Engine) -> Sequence[pb.CacheEntry]:
     return (await engine.images.ListBuildCache(pb.ListBuildCacheRequest())).entries
 
 
-async def prune(engine: Engine, pruning: Pruning) -> tuple[list[pb.CacheEntry], int]:
+async def prune(engine: Engine, pruning: PruneOptions) -> tuple[list[pb.CacheEntry], int]:
     """Remove entries; return them and the bytes freed. Raises CallFailed."""
     chosen = pruning.choose(await entries(engine), shutil.disk_usage(engine.state_dir).free)
     request = pb.PruneRequest(cache_entries=[entry.id for entry in chosen])

@@ -10,7 +10,7 @@ from typing import Any
 from cri_runtime.engine.build import building
 from cri_runtime.engine.engine import Engine
 from cri_runtime.engine.errors import EngineError
-from cri_runtime.engine.images.names import announce
+from cri_runtime.engine.images.names import publish_tags
 from cri_runtime.images.dockers import familiar
 from knarr.rpc.calls import CallFailed
 from protos.knarr import images_pb2 as pb
@@ -61,7 +61,7 @@ async def build(
             if exited:
                 raise CommandFailed(exited) from err
             raise
-    await announce(engine, progress.result, list(start.tags))
+    await publish_tags(engine, progress.result, list(start.tags))
     if quiet:
         return await send({"stream": f"{progress.result}\n"})
     await send({"aux": {"ID": progress.result}})

@@ -17,7 +17,7 @@ from cri_runtime.engine.containers import translate
 from cri_runtime.engine.containers.mounts import with_shm
 from cri_runtime.engine.containers.record import Attempt, Container, Mount
 from cri_runtime.engine.containers.settings import SHARED_MODES, security_options
-from cri_runtime.engine.containers.translate import Wiring
+from cri_runtime.engine.containers.translate import SandboxConnections
 from cri_runtime.engine.errors import BadRequest, NotFound
 from cri_runtime.engine.networks.networks import Networks
 from cri_runtime.engine.runtime import Runtime
@@ -43,7 +43,7 @@ class Attempts:
         self._runtime, self._cri, self.volumes, self.networks = runtime, runtime.cri, volumes, networks
         self._activation_metadata = [(extensions.AFTERCARE, json.dumps(program))]
 
-    async def make_first(self, container: Container) -> None:
+    async def create_first(self, container: Container) -> None:
         """Create the first attempt of a new container, which holds its image and its files.
 
         Other containers and mount sources need to exist only when the container starts. If it depends on them, the
@@ -53,18 +53,20 @@ class Attempts:
         await container.on_disk(make_directory, container.directory, 0o700)
         if not (profile := security_options(host).get("seccomp", "/")).startswith(("/", "builtin", "unconfined")):
             await container.on_disk(replace_file, container.directory / translate.SECCOMP_FILE, profile)
-        is_late = self.networks.is_late(container) or host["GroupAdd"] or any(map(container.donor, SHARED_MODES))
+        is_late = self.networks.defers_sandbox(container) or host["GroupAdd"] or any(map(container.donor, SHARED_MODES))
         if is_late or any(mount.kind == "volume" for mount in container.mounts):
             await self._create_placeholder(container)
         else:
             await self._make(
-                container, await self.networks.wiring(container), await self._resolve_mounts(container), []
+                container, await self.networks.sandbox_connections(container), await self._resolve_mounts(container), []
             )
             container.is_prepared = True
         await self._fill_volumes(container)
 
     async def _create_placeholder(self, container: Container) -> None:
-        await self._make(container, Wiring("host" if container.host["NetworkMode"] == "host" else "none"), [], [])
+        await self._make(
+            container, SandboxConnections("host" if container.host["NetworkMode"] == "host" else "none"), [], []
+        )
 
     async def repair(self, container: Container) -> None:
         """Replace the last attempt of a stopped container if the runtime cannot read its record or spec."""
@@ -87,7 +89,7 @@ class Attempts:
         await self._make(container, await self._connections(container), await self._resolve_mounts(container), groups)
         await self.hand_over(container)
 
-    async def _connections(self, container: Container) -> Wiring:
+    async def _connections(self, container: Container) -> SandboxConnections:
         """Return the network of the next attempt, and the namespaces of other containers that it joins."""
         ipc = pid_target = ""
         if name := container.donor("PidMode"):
@@ -99,7 +101,7 @@ class Attempts:
                 hint = "hint: use IpcMode:shareable for the donor container"
                 raise BadRequest(f"failed to join IPC namespace: container {donor.name}: non-shareable IPC ({hint})")
             ipc = "host" if donor.host["IpcMode"] == "host" else donor.sandbox_id
-        return replace(await self.networks.wiring(container), ipc=ipc, pid_target=pid_target)
+        return replace(await self.networks.sandbox_connections(container), ipc=ipc, pid_target=pid_target)
 
     async def hand_over(self, container: Container) -> None:
         """Move the writable layer to the newest complete attempt, and remove all other attempts. Idempotent.
@@ -116,7 +118,9 @@ class Attempts:
                 await container.on_disk(_move_layer, *directories)
             await self._remove(container, attempts[-1])
 
-    async def _make(self, container: Container, wiring: Wiring, mounts: list[Mount], groups: list[int]) -> None:
+    async def _make(
+        self, container: Container, wiring: SandboxConnections, mounts: list[Mount], groups: list[int]
+    ) -> None:
         number = container.attempts[0].number + 1 if container.attempts else 0
         pod = translate.sandbox_config(container, number, wiring)
         config = translate.container_config(container, number, wiring, mounts, groups)
@@ -142,7 +146,7 @@ class Attempts:
         mounts = [Mount("bind", "/.dockerenv", str(marker), readonly=True)]  # programs detect containers by this file
         for index, entry in enumerate(with_shm(container)):
             if entry.kind == "volume":
-                source = part_of_volume(Path(await self.volumes.mount(entry.name, container.id)), entry.subpath)
+                source = resolve_subpath(Path(await self.volumes.mount(entry.name, container.id)), entry.subpath)
             elif not (
                 source := _tmpfs_path(container, index) if entry.kind == "tmpfs" else Path(entry.source)
             ).exists():
@@ -181,7 +185,7 @@ class Attempts:
             if entry.kind == "volume":
                 await self.volumes.unmount(entry.name, container.id)
 
-    async def find_lost(self, container: Container) -> None:
+    async def adopt_orphans(self, container: Container) -> None:
         """Adopt the sandboxes that the runtime created for a container even though the call failed."""
         selector = cri.PodSandboxFilter(label_selector={translate.ID_LABEL: container.id})
         known = {attempt.sandbox_id for attempt in container.attempts}
@@ -230,7 +234,7 @@ def _group_ids(container: Container, spec: dict[str, Any]) -> list[int]:
     return ids
 
 
-def part_of_volume(volume: Path, subpath: str) -> Path:
+def resolve_subpath(volume: Path, subpath: str) -> Path:
     """Resolve a subpath of a volume. Symlinks written by containers must not escape it. Raises NotFound, BadRequest."""
     path = (volume / subpath).resolve()
     if not path.is_relative_to(volume.resolve()):

@@ -18,17 +18,17 @@ from cri_runtime.engine import own_socket, stored
 from cri_runtime.engine.containers import record, settings, support, takeover, translate
 from cri_runtime.engine.containers.attempts import Attempts, unmount_tmpfs
 from cri_runtime.engine.containers.lifecycle import Lifecycle, anonymous_volumes, remove_directory
-from cri_runtime.engine.containers.mounts import Wanted, wanted_mounts
+from cri_runtime.engine.containers.mounts import MountRequest, requested_mounts
 from cri_runtime.engine.containers.names import check_name, random_name
-from cri_runtime.engine.containers.pending import Entry, Pending
+from cri_runtime.engine.containers.pending import Journal, JournalEntry
 from cri_runtime.engine.containers.record import Attempt, Container, Document, Mount
 from cri_runtime.engine.containers.restarts import check_policy, has_policy
 from cri_runtime.engine.errors import BadRequest, Conflict, NotFound
 from cri_runtime.engine.events import Events
 from cri_runtime.engine.runtime import Runtime
 from cri_runtime.engine.volumes import ANONYMOUS
-from cri_runtime.finishing import to_its_end
-from cri_runtime.pod.extensions import CONTAINER, is_started_again
+from cri_runtime.finishing import shielded
+from cri_runtime.pod.extensions import CONTAINER, is_restartable
 from knarr.rpc.calls import CallFailed
 from protos.cri import runtime_pb2 as cri
 from protos.knarr import images_pb2
@@ -45,9 +45,9 @@ class Containers(Lifecycle):
         self, runtime: Runtime, directory: Path, table: dict[str, Container], attempts: Attempts, events: Events
     ) -> None:
         engine_id = own_socket(runtime.endpoint, directory.parent).stem  # several engines may share a directory
-        super().__init__(runtime, table, attempts, events, Pending(directory.parent / PENDING / engine_id))
+        super().__init__(runtime, table, attempts, events, Journal(directory.parent / PENDING / engine_id))
         self._directory = directory
-        self._interrupted: dict[str, Entry] = {}
+        self._interrupted: dict[str, JournalEntry] = {}
         self.unreadable: list[str] = []
         """The damaged records of containers that are missing from the table."""
 
@@ -98,7 +98,7 @@ class Containers(Lifecycle):
         if config["Hostname"] and host["UTSMode"]:
             raise BadRequest("conflicting options: hostname and the UTS mode")
         image_id, image = await self._image(config["Image"])
-        if not is_for(image, platform):
+        if not matches_platform(image, platform):
             raise NotFound(
                 f"image with reference {config['Image']} was found but does not match the specified platform: "
                 f"wanted {platform}, actual: {image.get('os')}/{image.get('architecture')}"
@@ -115,32 +115,32 @@ class Containers(Lifecycle):
             warnings.append("Domainname does not change the host's UTS namespace, and is used only in /etc/hosts.")
         if host["NetworkMode"] == "host" or host["UTSMode"]:
             config = {**config, "Hostname": config["Hostname"] or socket.gethostname()}
-        container.config = settings.completed(config, image.get("config") or {}, id)
-        mounts = wanted_mounts(container.config, host, self.find)
+        container.config = settings.merge_image_config(config, image.get("config") or {}, id)
+        mounts = requested_mounts(container.config, host, self.find)
         container.name = name.removeprefix("/") or random_name(self._names(), random.SystemRandom())
         check_name(container.name, self._names())
         self._table[id] = container
-        await to_its_end(self._make(container, mounts))
+        await shielded(self._make(container, mounts))
         return container, warnings
 
-    async def _make(self, container: Container, mounts: list[Wanted]) -> None:
+    async def _make(self, container: Container, mounts: list[MountRequest]) -> None:
         mounts = [*map(_with_volume_name, mounts)]
-        entry = Entry(anonymous_volumes(request.mount for request in mounts))
+        entry = JournalEntry(anonymous_volumes(request.mount for request in mounts))
         async with container.lock:
             try:
                 await container.on_disk(self._pending.add, container.id, entry)
                 for mount_request in mounts:
                     container.mounts.append(await self._ensure_volume(mount_request))
-                await self._attempts.make_first(container)
+                await self._attempts.create_first(container)
                 await container.on_disk(self._pending.commit, container.id)
             except BaseException:
                 with suppress(CallFailed):  # the runtime is gone: the journal leaves the removal to the next engine
-                    await self._attempts.find_lost(container)
+                    await self._attempts.adopt_orphans(container)
                     await self.discard(container, with_volumes=True)
                 raise
         self.announce(container, "create")
 
-    async def _ensure_volume(self, request: Wanted) -> Mount:
+    async def _ensure_volume(self, request: MountRequest) -> Mount:
         if request.mount.kind != "volume":
             return request.mount
         volume = self._attempts.volumes.create(request.mount.name, request.labels, request.options)
@@ -182,7 +182,7 @@ class Containers(Lifecycle):
         changes = {name: value for name, value in changes.items() if value or (name, value) == ("PidsLimit", 0)}
         if "Memory" in changes and container.host["MemorySwap"] >= 0:
             changes.setdefault("MemorySwap", 2 * changes["Memory"])
-        async with self.changing(container):
+        async with self.locked(container):
             host = {**container.host, **changes, **({"RestartPolicy": policy} if policy["Name"] else {})}
             if host["AutoRemove"] and has_policy(host):
                 raise Conflict("Restart policy cannot be updated because AutoRemove is enabled for the container")
@@ -198,7 +198,7 @@ class Containers(Lifecycle):
             container.host = host
             container.save_settings()
         self.announce(container, "update")
-        return support.discarded(changes)
+        return support.discard_warnings(changes)
 
     async def _mark_stopped(self, container: Container) -> None:
         """Prevent a new restart policy from starting a stopped container."""
@@ -217,7 +217,7 @@ class Containers(Lifecycle):
         sandboxes = (await self._runtime.cri.ListPodSandbox(cri.ListPodSandboxRequest())).items
         cri_containers = (await self._runtime.cri.ListContainers(cri.ListContainersRequest())).containers
         cri_ids = {container.pod_sandbox_id: container.id for container in cri_containers}
-        for sandbox in sorted(filter(is_started_again, sandboxes), key=lambda sandbox: -sandbox.metadata.attempt):
+        for sandbox in sorted(filter(is_restartable, sandboxes), key=lambda sandbox: -sandbox.metadata.attempt):
             id = sandbox.metadata.uid
             if not (self._directory / id).is_dir():  # it belongs to an engine with another state directory
                 continue
@@ -285,7 +285,7 @@ class Containers(Lifecycle):
                     self.spawn(container, self.lose(container, id))
 
 
-def _with_volume_name(request: Wanted) -> Wanted:
+def _with_volume_name(request: MountRequest) -> MountRequest:
     """Choose the name of a new anonymous volume, so that the journal has it before the volume exists."""
     if request.mount.kind != "volume" or request.mount.name:
         return request
@@ -293,7 +293,7 @@ def _with_volume_name(request: Wanted) -> Wanted:
     return replace(request, mount=mount, labels={**request.labels, ANONYMOUS: ""})
 
 
-def is_for(image: dict[str, Any], platform: str) -> bool:
+def matches_platform(image: dict[str, Any], platform: str) -> bool:
     """Pure: whether an image's config matches ``[OS/]ARCH[/VARIANT]``. An empty platform matches every image."""
     requested = platform.split("/") if "/" in platform or platform == "linux" else ["linux", platform]
     actual = (image.get(name, "") for name in ("os", "architecture", "variant"))

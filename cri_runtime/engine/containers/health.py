@@ -13,17 +13,17 @@ from cri_runtime.engine.containers.record import Container, Document
 from cri_runtime.engine.containers.views import timestamp
 from cri_runtime.engine.errors import Conflict
 from cri_runtime.engine.streams.execs import Execs
-from cri_runtime.engine.streams.taps import Tap
+from cri_runtime.engine.streams.taps import OutputBuffer
 from knarr.streams.channels import STDERR, STDOUT
 from knarr.units import format_duration
 
-RESULTS_KEPT = 5
+RESULTS_MAX = 5
 OUTPUT_BYTES_MAX = 4096
 SECOND = 10**9
 
 
 @dataclass(frozen=True)
-class Check:
+class HealthCheck:
     """A container's health check, with Docker's defaults. Times are in nanoseconds. Pure."""
 
     command: list[str]
@@ -54,7 +54,7 @@ class Check:
         """Return the delay until the next test, at ``age`` after the container's start."""
         return self.start_interval if status == "starting" and age < self.start_period else self.interval
 
-    def judge(self, health: Document, result: Document, age: int) -> Document:
+    def apply_result(self, health: Document, result: Document, age: int) -> Document:
         """Return State.Health after a test that began ``age`` after the container's start.
 
         Failures during the start period do not count until the first success.
@@ -65,10 +65,10 @@ class Check:
         elif status != "starting" or age >= self.start_period:
             streak += 1
             status = "unhealthy" if streak >= self.retries else status
-        return {"Status": status, "FailingStreak": streak, "Log": [*health["Log"], result][-RESULTS_KEPT:]}
+        return {"Status": status, "FailingStreak": streak, "Log": [*health["Log"], result][-RESULTS_MAX:]}
 
 
-class Health:
+class HealthMonitor:
     """Runs the health checks of all running containers. Implements :class:`lifecycle.Observer`."""
 
     def __init__(self, containers: Lifecycle, execs: Execs) -> None:
@@ -87,7 +87,7 @@ class Health:
 
     def started(self, container: Container) -> None:
         """Start monitoring a container."""
-        if check := Check.of(container.config):
+        if check := HealthCheck.of(container.config):
             state = container.state
             if container in self._starting or not state.health:
                 state.health = {"Status": "starting", "FailingStreak": 0, "Log": (state.health or {}).get("Log", [])}
@@ -106,7 +106,7 @@ class Health:
     def removed(self, container: Container) -> None:
         """Do nothing: monitoring stopped when the container exited."""
 
-    async def _watch(self, container: Container, check: Check) -> None:
+    async def _watch(self, container: Container, check: HealthCheck) -> None:
         state = container.state
         while previous := state.health:
             await asyncio.sleep(check.pause(previous["Status"], time.time_ns() - state.started_at) / SECOND)
@@ -123,16 +123,16 @@ class Health:
                 "ExitCode": code,
                 "Output": output,
             }
-            state.health = check.judge(previous, result, started_at - state.started_at)
+            state.health = check.apply_result(previous, result, started_at - state.started_at)
             if state.health["Status"] != previous["Status"]:
                 self._containers.announce(container, f"health_status: {state.health['Status']}")
             await container.commit_state()
 
-    async def _test(self, container: Container, check: Check) -> tuple[int, str]:
+    async def _test(self, container: Container, check: HealthCheck) -> tuple[int, str]:
         """Run the test once. Return its exit code (-1 if it has none) and its output. Raises Conflict."""
         command = self._execs.create(container, {"Cmd": check.command, "AttachStdout": True, "AttachStderr": True})
         output, is_timed_out = b"", False
-        task = self._execs.start(command, tap := Tap((STDOUT, STDERR)), stays=False)
+        task = self._execs.start(command, tap := OutputBuffer((STDOUT, STDERR)), stays=False)
         try:
             await command.begun.wait()  # startup delays on a busy node do not count toward the timeout
             async with asyncio.timeout(check.timeout / SECOND):

@@ -49,22 +49,22 @@ from typing import Any, Protocol
 from cri_runtime.cgroups import detect
 from cri_runtime.engine.containers import restarts
 from cri_runtime.engine.containers.attempts import Attempts, unmount_tmpfs
-from cri_runtime.engine.containers.pending import Entry, Pending
+from cri_runtime.engine.containers.pending import Journal, JournalEntry
 from cri_runtime.engine.containers.record import Container, Mount
 from cri_runtime.engine.containers.settings import parse_signal
 from cri_runtime.engine.errors import (
-    FAILURES,
+    EXPECTED_ERRORS,
     BadRequest,
     Conflict,
     EngineError,
     NotFound,
     NotModified,
     Unsupported,
-    worded,
+    to_engine_error,
 )
 from cri_runtime.engine.events import Events
 from cri_runtime.engine.runtime import Runtime
-from cri_runtime.finishing import to_its_end, together
+from cri_runtime.finishing import run_all, shielded
 from cri_runtime.pod.lifecycle import LOST_CODE
 from knarr.linux import compat
 from knarr.linux.trees import remove_tree
@@ -99,7 +99,7 @@ class Lifecycle:
     """
 
     def __init__(
-        self, runtime: Runtime, table: dict[str, Container], attempts: Attempts, events: Events, pending: Pending
+        self, runtime: Runtime, table: dict[str, Container], attempts: Attempts, events: Events, pending: Journal
     ) -> None:
         self._pending = pending
         self._runtime, self._table, self._attempts, self._events = runtime, table, attempts, events
@@ -116,7 +116,7 @@ class Lifecycle:
         self._events.publish("container", action, container.id, attributes, at_ns)
 
     @asynccontextmanager
-    async def changing(self, container: Container) -> AsyncIterator[None]:
+    async def locked(self, container: Container) -> AsyncIterator[None]:
         """Hold a container's lock. Raises NotFound if the container was removed while waiting for it."""
         async with container.lock:
             if container.id not in self._table:
@@ -127,10 +127,10 @@ class Lifecycle:
 
     async def start(self, container: Container) -> None:
         """Start a container at the user's request. Raises NotModified if it is already running."""
-        await to_its_end(self._start_for_user(container))
+        await shielded(self._start_for_user(container))
 
     async def _start_for_user(self, container: Container) -> None:
-        async with self.changing(container):
+        async with self.locked(container):
             if container.is_paused:
                 raise Conflict("cannot start a paused container, try unpause instead")
             if container.is_running:
@@ -157,10 +157,10 @@ class Lifecycle:
             state.cri_id = container.cri_id
             await container.commit_state()  # the next engine needs the ports and restart count
             await self._attempts.start(container)
-        except FAILURES as err:
-            text, state.exit_code = start_failure(str(worded(err)), container.command[0])
+        except EXPECTED_ERRORS as err:
+            text, state.exit_code = translate_start_error(str(to_engine_error(err)), container.command[0])
             state.error, state.finished_at = text, time.time_ns()
-            raise (BadRequest if state.exit_code < 128 else type(worded(err)))(text) from err
+            raise (BadRequest if state.exit_code < 128 else type(to_engine_error(err)))(text) from err
         status, info = await self._runtime.status(container.cri_id)
         self._mark_running(container, status, info)
         self.announce(container, "start", status.started_at)
@@ -255,7 +255,7 @@ class Lifecycle:
             if container.id in self._table and container.is_restarting:
                 state = container.state
                 state.stopped_at = 0
-                state.restarts, state.delay_ms = restarts.counted(state, self._runtime.started_at)
+                state.restarts, state.delay_ms = restarts.count_restart(state, self._runtime.started_at)
                 try:
                     await self._start(container)
                 except EngineError:
@@ -272,8 +272,8 @@ class Lifecycle:
         async def run_and_log() -> None:
             try:
                 await work
-            except FAILURES as err:
-                log.warning("container failed", extra={"container": container.name, "cause": str(worded(err))})
+            except EXPECTED_ERRORS as err:
+                log.warning("container failed", extra={"container": container.name, "cause": str(to_engine_error(err))})
 
         task = asyncio.create_task(run_and_log())
         self._tasks.add(task)
@@ -291,7 +291,7 @@ class Lifecycle:
 
         Raises NotModified if the container is neither running nor restarting.
         """
-        await to_its_end(self._stop(container, timeout_s, number))
+        await shielded(self._stop(container, timeout_s, number))
 
     async def shut_down(self, timeout_s_max: int) -> None:
         """Stop all containers, as dockerd does on shutdown. Their restart policies apply when the runtime restarts."""
@@ -302,7 +302,7 @@ class Lifecycle:
                 await self._stop(container, timeout_s if 0 <= timeout_s < timeout_s_max else timeout_s_max, 0)
 
         self._is_closing = True
-        await to_its_end(together(*map(stop, list(self._table.values()))))
+        await shielded(run_all(*map(stop, list(self._table.values()))))
 
     async def _stop(self, container: Container, timeout_s: int | None, number: int) -> None:
         if not await self._disable_restart(container):
@@ -318,7 +318,7 @@ class Lifecycle:
 
     async def _disable_restart(self, container: Container) -> bool:
         """Disable automatic restarts, as a manual stop does. Return whether the container was running or restarting."""
-        async with self.changing(container):  # waits for a start in progress
+        async with self.locked(container):  # waits for a start in progress
             if not (container.is_running or container.is_restarting):
                 return False
             self._forget_restart(container)
@@ -337,7 +337,7 @@ class Lifecycle:
                 await self._disable_restart(container)
             await (self._kill(container) if number == signal.SIGKILL else self._signal(container, number))
 
-        await to_its_end(record_and_signal())
+        await shielded(record_and_signal())
 
     async def _kill(self, container: Container) -> None:
         """Kill all processes, and wait until the exit has been handled."""
@@ -377,7 +377,7 @@ class Lifecycle:
                 await self._start_for_user(container)
             self.announce(container, "restart")
 
-        await to_its_end(stop_and_start())
+        await shielded(stop_and_start())
 
     # --- pause
 
@@ -434,7 +434,7 @@ class Lifecycle:
 
         container.is_removing = True
         try:
-            await to_its_end(kill_and_remove())
+            await shielded(kill_and_remove())
         finally:
             container.is_removing = False
 
@@ -455,18 +455,18 @@ class Lifecycle:
 
     async def discard(self, container: Container, with_volumes: bool) -> None:
         """Remove attempts, files and record of a container. The caller holds its lock."""
-        entry = Entry(anonymous_volumes(container.mounts) if with_volumes else [], container.state.started_at)
+        entry = JournalEntry(anonymous_volumes(container.mounts) if with_volumes else [], container.state.started_at)
         with suppress(OSError):  # a full disk must not prevent the removal that frees it
             await container.on_disk(self._pending.add, container.id, entry)
         await self._erase(container, entry)
 
-    async def _erase(self, container: Container, entry: Entry) -> None:
+    async def _erase(self, container: Container, entry: JournalEntry) -> None:
         await self._attempts.remove_all(container)
         self._table.pop(container.id, None)
         await container.on_disk(remove_directory, container.directory)
         await self._finish_removal(container.id, entry)
 
-    async def _finish_removal(self, id: str, entry: Entry) -> None:
+    async def _finish_removal(self, id: str, entry: JournalEntry) -> None:
         for name in entry.volumes:
             with suppress(Conflict, NotFound):  # another container has it, too
                 await self._attempts.volumes.remove(name)
@@ -494,7 +494,7 @@ def _stop_signal(container: Container) -> int:
     return signal.SIGTERM
 
 
-def start_failure(text: str, program: str) -> tuple[str, int]:
+def translate_start_error(text: str, program: str) -> tuple[str, int]:
     """Pure: convert the runtime's start error to Docker's message and exit code.
 
     Clients derive their own exit code from the wording of the message.

@@ -16,7 +16,7 @@ TMPFS_FLAGS = ("rw", "ro", "exec", "noexec", "suid", "nosuid", "dev", "nodev", "
 
 
 @dataclass(frozen=True)
-class Wanted:
+class MountRequest:
     """A mount, with the settings for creating its volume if necessary. A volume without a name is anonymous."""
 
     mount: Mount
@@ -24,20 +24,20 @@ class Wanted:
     options: dict[str, str] = field(default_factory=dict)
 
 
-def wanted_mounts(config: Document, host: Document, find: Callable[[str], Container]) -> list[Wanted]:
+def requested_mounts(config: Document, host: Document, find: Callable[[str], Container]) -> list[MountRequest]:
     """The mounts of a new container. Raises BadRequest, NotFound, Unsupported."""
-    explicit = [Wanted(parse_bind(text)) for text in host["Binds"] or ()]
+    explicit = [MountRequest(parse_bind(text)) for text in host["Binds"] or ()]
     explicit += [_parse_mount(mount) for mount in host["Mounts"] or ()]
-    explicit += [Wanted(_tmpfs(target, options)) for target, options in (host["Tmpfs"] or {}).items()]
-    by_target: dict[str, Wanted] = {}
+    explicit += [MountRequest(_tmpfs(target, options)) for target, options in (host["Tmpfs"] or {}).items()]
+    by_target: dict[str, MountRequest] = {}
     for candidate in explicit:
         if by_target.setdefault(candidate.mount.target, candidate) is not candidate:
             raise BadRequest(f"Duplicate mount point: {candidate.mount.target}")
     for mount in _volumes_from(host["VolumesFrom"] or [], find):
-        by_target.setdefault(mount.target, Wanted(mount))
+        by_target.setdefault(mount.target, MountRequest(mount))
     for path in sorted(config["Volumes"] or ()):
         target = _target(f"/{path}")  # an image's VOLUME may be relative
-        by_target.setdefault(target, Wanted(Mount("volume", target)))
+        by_target.setdefault(target, MountRequest(Mount("volume", target)))
     if any(request.mount.kind == "volume" for request in by_target.values()):
         _check_driver(host["VolumeDriver"])
     return list(by_target.values())
@@ -69,7 +69,7 @@ def parse_bind(text: str) -> Mount:
     return replace(mount, kind="bind", source=os.path.normpath(source), options=options, propagation=propagation)
 
 
-def _parse_mount(spec: Document) -> Wanted:
+def _parse_mount(spec: Document) -> MountRequest:
     kind, source, readonly = spec["Type"], spec["Source"], spec["ReadOnly"]
     invalid = f'invalid mount config for type "{kind}": '
     if kind in ("image", "cluster", "npipe"):
@@ -86,7 +86,7 @@ def _parse_mount(spec: Document) -> Wanted:
         words = ["=".join(pair or ()) for pair in options.get("Options") or ()] + ["ro"] * readonly
         words += [f"size={options['SizeBytes']}"] if options.get("SizeBytes") else []
         words += [f"mode={options['Mode']:o}"] if options.get("Mode") else []
-        return Wanted(_tmpfs(target, ",".join(words)))
+        return MountRequest(_tmpfs(target, ",".join(words)))
     if kind == "bind":
         if (propagation := options.get("Propagation") or "rprivate") not in PROPAGATIONS:
             raise BadRequest(f"{invalid}invalid propagation mode: {propagation}")
@@ -96,14 +96,14 @@ def _parse_mount(spec: Document) -> Wanted:
             raise BadRequest(f"{invalid}invalid mount path: '{source}' mount path must be absolute")
         if not (options.get("CreateMountpoint") or Path(source).exists()):
             raise BadRequest(f"{invalid}bind source path does not exist: {source}")
-        return Wanted(Mount(kind, target, source, readonly, propagation=propagation))
+        return MountRequest(Mount(kind, target, source, readonly, propagation=propagation))
     driver, subpath = options.get("DriverConfig") or {}, options.get("Subpath", "")
     _check_driver(driver.get("Name", ""))
     if subpath.startswith("/") or os.path.normpath(subpath).split("/")[0] == "..":
         raise BadRequest(f"{invalid}subpath must be a relative path within the volume")
     nocopy = bool(options.get("NoCopy") or subpath)
     mount = Mount(kind, target, "", readonly, source, nocopy=nocopy, subpath=subpath, is_kept=bool(source))
-    return Wanted(mount, options.get("Labels") or {}, driver.get("Options") or {})
+    return MountRequest(mount, options.get("Labels") or {}, driver.get("Options") or {})
 
 
 def _check_driver(name: str) -> None:

@@ -19,7 +19,7 @@ from knarr.stored import from_stored
 
 
 @dataclass(frozen=True)
-class Entry:
+class JournalEntry:
     """The information that is needed to remove a container."""
 
     volumes: list[str]
@@ -28,7 +28,7 @@ class Entry:
     """Its last start. A later start means that an older release, which ignores the journal, has kept using it."""
 
 
-class Pending:
+class Journal:
     """One file per entry in ``directory``. Methods block, and raise OSError."""
 
     def __init__(self, directory: Path) -> None:
@@ -37,7 +37,7 @@ class Pending:
     def __contains__(self, id: str) -> bool:
         return self._path(id).exists()
 
-    def add(self, id: str, entry: Entry) -> None:
+    def add(self, id: str, entry: JournalEntry) -> None:
         """Write the entry of a container durably."""
         make_directory(self._directory, 0o700)
         replace_file(self._path(id), stored.encode(asdict(entry)), 0o600)
@@ -50,14 +50,14 @@ class Pending:
         """Clear the entry of a removed container. It is harmless if the entry reappears after a power failure."""
         self._path(id).unlink(missing_ok=True)
 
-    def load(self) -> dict[str, Entry]:
+    def load(self) -> dict[str, JournalEntry]:
         """All entries by container id. Removes incomplete ones. Raises UnsupportedVersion."""
         entries = {}
         for path in list(self._directory.glob("*")):
             try:
                 if path.suffix != ".json":
                     raise ValueError("a temporary file")
-                entries[path.stem] = from_stored(Entry, stored.read(path))
+                entries[path.stem] = from_stored(JournalEntry, stored.read(path))
             except stored.DAMAGED:
                 path.unlink()
         return entries

@@ -6,7 +6,7 @@ from cri_runtime.engine.errors import BadRequest
 POLICIES = ("no", "always", "on-failure", "unless-stopped")
 DELAY_MIN_MS, DELAY_MAX_MS = 100, 60_000
 """The delay of the first restart, and the maximum. Each further restart waits twice as long as the last."""
-RAN_WELL_S = 10
+BACKOFF_RESET_S = 10
 """A run of this many seconds resets the delay."""
 NEVER = 1 << 62
 """A value of ``stopped_at`` that prevents all automatic restarts."""
@@ -48,11 +48,11 @@ def next_start(policy: Document, state: State, runtime_started_at: int) -> int |
 def delay_ms(state: State) -> int:
     """Return the delay between the container's exit and its next restart."""
     ran_ns = state.finished_at - state.started_at if state.started_at and not state.error else 0
-    if not state.delay_ms or ran_ns >= RAN_WELL_S * 1_000_000_000:
+    if not state.delay_ms or ran_ns >= BACKOFF_RESET_S * 1_000_000_000:
         return DELAY_MIN_MS
     return min(2 * state.delay_ms, DELAY_MAX_MS)
 
 
-def counted(state: State, runtime_started_at: int) -> tuple[int, int]:
+def count_restart(state: State, runtime_started_at: int) -> tuple[int, int]:
     """Return the restart count and the last delay after one more automatic restart."""
     return (0, 0) if state.finished_at < runtime_started_at else (state.restarts + 1, delay_ms(state))

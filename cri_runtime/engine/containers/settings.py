@@ -8,7 +8,7 @@ from typing import Any
 from cri_runtime.engine.containers.record import Document
 from cri_runtime.engine.containers.restarts import check_policy, has_policy
 from cri_runtime.engine.errors import BadRequest
-from cri_runtime.engine.shapes import Map, NoAction, Pointer, Words, conform
+from cri_runtime.engine.shapes import Map, NoAction, Pointer, StringOrList, conform
 from cri_runtime.pod.errors import InvalidConfig
 from cri_runtime.pod.extensions import LIMITS
 from cri_runtime.pod.signals import number_of
@@ -29,7 +29,7 @@ def _all(shape: Any, names: str) -> dict[str, Any]:
 CONFIG = {
     **_all(str, "Hostname Domainname User Image WorkingDir MacAddress StopSignal"),
     **_all(bool, "AttachStdin AttachStdout AttachStderr Tty OpenStdin StdinOnce NetworkDisabled"),
-    **_all(Words, "Cmd Entrypoint Shell"),
+    **_all(StringOrList, "Cmd Entrypoint Shell"),
     **_all([str], "Env OnBuild"),
     **_all(Map({}), "ExposedPorts Volumes"),
     "ArgsEscaped": NoAction,  # it is for Windows
@@ -62,7 +62,7 @@ HOST_CONFIG = {
     **_all(int, "OomScoreAdj ShmSize CpuCount CpuPercent IOMaximumIOps IOMaximumBandwidth"),
     **_all([str], "Binds VolumesFrom Dns DnsOptions DnsSearch ExtraHosts GroupAdd Links SecurityOpt"),
     **_all([str], "DeviceCgroupRules MaskedPaths ReadonlyPaths"),
-    **_all(Words, "CapAdd CapDrop"),
+    **_all(StringOrList, "CapAdd CapDrop"),
     **_all(Map(str), "Tmpfs Sysctls StorageOpt Annotations"),
     **_all([object], "BlkioWeightDevice BlkioDeviceReadBps BlkioDeviceWriteBps"),
     **_all([object], "BlkioDeviceReadIOps BlkioDeviceWriteIOps"),
@@ -83,7 +83,7 @@ SHARED_MODES = ("PidMode", "IpcMode")
 """The fields besides NetworkMode that may be ``container:NAME``."""
 
 
-def completed(config: Document, image: Document, id: str) -> Document:
+def merge_image_config(config: Document, image: Document, id: str) -> Document:
     """Fill the unset fields of a Config from the ``config`` of its OCI image. Raises BadRequest."""
     image = conform(image, CONFIG)
     inherited = {name: config[name] or image[name] for name in ("User", "WorkingDir", "StopSignal")}

@@ -39,10 +39,10 @@ def check(config: Document, host: Document) -> list[str]:
         alternatives = request["Capabilities"] or [[]]
         if request["Driver"] != "cdi" and not any({*(names or ())} <= {*GPU_CAPABILITIES} for names in alternatives):
             raise Unsupported(f'could not select device driver "{request["Driver"]}" with capabilities: {alternatives}')
-    return [*discarded(host), *map(discard_warning, dict.fromkeys(_unsupported_values(config, host)))]
+    return [*discard_warnings(host), *map(discard_warning, dict.fromkeys(_unsupported_values(config, host)))]
 
 
-def discarded(host: Document) -> list[str]:
+def discard_warnings(host: Document) -> list[str]:
     """A warning for each field of a HostConfig, or of a part of one, that is set and has no effect."""
     return [
         discard_warning(name)

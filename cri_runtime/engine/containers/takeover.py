@@ -60,7 +60,7 @@ def convert(old: Document, image: Document, directory: Path) -> None:
     old = {**old, **json.loads(_text(directory / "changes") or "{}"), "name": _text(directory / "name") or old["name"]}
     ports = [from_stored(Port, port) for port in old.get("ports", [])]
     mounts = [from_stored(Mount, {**mount, "target": mount["target"].rstrip("/")}) for mount in old.get("mounts", [])]
-    config = settings.completed(_config(old, ports), image, old["id"])
+    config = settings.merge_image_config(_config(old, ports), image, old["id"])
     host = settings.with_defaults(_host(old, ports, mounts))
     endpoints: Document = {} if host["NetworkMode"].startswith("container:") else {host["NetworkMode"]: {}}
     restarts, delay_ms = map(int, (_text(directory / "restarts") or "0 0").split())

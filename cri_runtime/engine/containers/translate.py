@@ -25,7 +25,7 @@ GPU_KINDS = {"": "nvidia.com/gpu", "nvidia": "nvidia.com/gpu", "amd": "amd.com/g
 
 
 @dataclass(frozen=True)
-class Wiring:
+class SandboxConnections:
     """The network of one attempt's sandbox, and the other namespaces that it shares."""
 
     network: str = ""
@@ -42,7 +42,7 @@ class Wiring:
     """The CRI container whose PID namespace it shares."""
 
 
-def sandbox_config(container: Container, attempt: int, wiring: Wiring) -> cri.PodSandboxConfig:
+def sandbox_config(container: Container, attempt: int, wiring: SandboxConnections) -> cri.PodSandboxConfig:
     """The sandbox of one attempt. Its uid is the container's id, so the runtime refuses a second for the attempt."""
     config = cri.PodSandboxConfig(
         metadata=cri.PodSandboxMetadata(name=container.name, namespace=NAMESPACE, uid=container.id, attempt=attempt),
@@ -79,7 +79,7 @@ def port_mapping(port: Port) -> cri.PortMapping:
 
 
 def container_config(
-    container: Container, attempt: int, wiring: Wiring, mounts: Sequence[Mount], groups: Sequence[int]
+    container: Container, attempt: int, wiring: SandboxConnections, mounts: Sequence[Mount], groups: Sequence[int]
 ) -> cri.ContainerConfig:
     """The container of one attempt. Each of ``mounts`` has its source on the node. Raises BadRequest."""
     settings, host = container.config, container.host
@@ -123,11 +123,11 @@ def container_config(
 
 
 def _labels(container: Container) -> dict[str, str]:
-    labels = {name: value for name, value in container.labels.items() if name != extensions.KUBELETS_LABEL}
+    labels = {name: value for name, value in container.labels.items() if name != extensions.KUBELET_LABEL}
     return {**labels, ID_LABEL: container.id, NAME_LABEL: container.name}
 
 
-def _namespaces(host: Document, wiring: Wiring) -> cri.NamespaceOption:
+def _namespaces(host: Document, wiring: SandboxConnections) -> cri.NamespaceOption:
     return cri.NamespaceOption(
         network=cri.NODE if wiring.network == "host" else cri.POD,
         pid=cri.NODE if host["PidMode"] == "host" else cri.CONTAINER,
@@ -196,7 +196,9 @@ def is_id(text: str) -> bool:
     return text.isascii() and text.isdecimal() and len(text) < 19
 
 
-def _security(container: Container, wiring: Wiring, groups: Sequence[int]) -> cri.LinuxContainerSecurityContext:
+def _security(
+    container: Container, wiring: SandboxConnections, groups: Sequence[int]
+) -> cri.LinuxContainerSecurityContext:
     host, options = container.host, security_options(container.host)
     user, _, group = container.config["User"].partition(":")
     user = user or ("0" if group else "")

@@ -22,7 +22,7 @@ HOST_OMITTED = ("Mounts", "Annotations", "StorageOpt", "Tmpfs", "Sysctls")
 """The same for HostConfig."""
 
 
-def inspected(container: Container, spec: Document, network: Document, exec_ids: list[str]) -> Document:
+def to_inspect_response(container: Container, spec: Document, network: Document, exec_ids: list[str]) -> Document:
     """Return the inspect response. ``spec`` is the runtime's spec, and ``network`` is the NetworkSettings."""
     state, pid = container.state, container.pid
     files = {mount["target"]: mount["source"] for mount in spec.get("mounts", ())}
@@ -104,7 +104,7 @@ def _is_set(value: Any) -> bool:
     return bool(value) or (type(value) is int)
 
 
-def listed(container: Container, network: Document) -> Document:
+def to_list_entry(container: Container, network: Document) -> Document:
     """Return the entry for ``docker ps``. ``network`` is the NetworkSettings."""
     ports = []
     for text, bindings in (network.get("Ports") or {}).items():
@@ -184,7 +184,7 @@ def check_filters(filters: Filters) -> None:
             raise BadRequest(f"invalid filter 'exited={value}'")
 
 
-def is_wanted(
+def matches_filters(
     container: Container, row: Document, filters: Filters, find: Callable[[str], Container], image_ids: list[str]
 ) -> bool:
     """Whether a container and its list entry match the filters. ``image_ids`` are the images matching ``ancestor``."""
@@ -203,7 +203,7 @@ def is_wanted(
     return (
         filters.has_labels(container.labels)
         and filters.passes("id", container.id.startswith)
-        and filters.finds("name", container.name, f"/{container.name}")
+        and filters.matches_regex("name", container.name, f"/{container.name}")
         and filters.matches("status", row["State"])
         and filters.matches("exited", str(state.exit_code) if state.status == "exited" else "")
         and filters.matches("health", state.health["Status"] if state.health else "none")

@@ -9,11 +9,11 @@ from cri_runtime.engine.containers import settings
 from cri_runtime.engine.containers.record import Container, Document
 from cri_runtime.engine.engine import Engine
 from cri_runtime.engine.errors import BadRequest, Conflict
-from cri_runtime.engine.images.names import announce, find, publish, reference_of, share
-from cri_runtime.finishing import to_its_end
+from cri_runtime.engine.images.names import find, publish, publish_tags, reference_of, replicate
+from cri_runtime.finishing import shielded
 from cri_runtime.images.dockers import familiar
 from knarr.linux.changes import runtime_links
-from knarr.redaction import redacted
+from knarr.redaction import redact
 from protos.knarr import images_pb2 as pb
 
 
@@ -21,13 +21,13 @@ async def commit(engine: Engine, container: Container, new: pb.NewImage, config:
     """Create an image from a container's changes, and return its id. ``config`` overrides the container's Config."""
     if container.is_removing:
         raise Conflict(f"You cannot commit container {container.id} which is being removed")
-    merged = settings.completed(config, container.config, container.id)
+    merged = settings.merge_image_config(config, container.config, container.id)
     merged |= {name: config[name] or container.config[name] for name in ("Shell", "OnBuild")}
     if merged["Healthcheck"]:
         merged["Healthcheck"] = {name: value for name, value in merged["Healthcheck"].items() if value}
 
     async def work() -> str:
-        async with engine.containers.changing(container):  # a start would move its layer
+        async with engine.containers.locked(container):  # a start would move its layer
             spec = await engine.runtime.spec(container.cri_id)
             request = pb.CommitRequest(
                 image=new,
@@ -38,12 +38,12 @@ async def commit(engine: Engine, container: Container, new: pb.NewImage, config:
             )
             with _paused(engine, container, pause):
                 image_id: str = (await engine.images.Commit(request)).id
-        await announce(engine, image_id, [new.tag] if new.tag else [])
+        await publish_tags(engine, image_id, [new.tag] if new.tag else [])
         name = new.tag and familiar(new.tag)
         engine.containers.announce(container, "commit", comment=new.comment, imageID=image_id, imageRef=name)
         return image_id
 
-    return await to_its_end(work())
+    return await shielded(work())
 
 
 @contextmanager
@@ -65,9 +65,9 @@ async def import_archive(engine: Engine, start: pb.ImportStart, archive: AsyncIt
         async for data in archive:
             yield pb.ImportRequest(archive=data)
 
-    start.image.comment = start.image.comment or f"Imported from {redacted(start.url) or '-'}"
+    start.image.comment = start.image.comment or f"Imported from {redact(start.url) or '-'}"
     image: pb.Image = await engine.images.Import(requests())
-    await announce(engine, image.id, [start.image.tag] if start.image.tag else [])
+    await publish_tags(engine, image.id, [start.image.tag] if start.image.tag else [])
     publish(engine, "import", image)
     return image.id
 
@@ -76,7 +76,7 @@ async def load(engine: Engine, archive: AsyncIterator[bytes]) -> AsyncIterator[d
     """Add the images of an archive, and yield a line for each name, or for the id of an image without one."""
     loaded = (await engine.images.Load(pb.Chunk(data=data) async for data in archive)).images
     names = [name for name in loaded if not name.startswith("sha256:")]
-    await share(engine, names)
+    await replicate(engine, names)
     for name in loaded:
         publish(engine, "load", (await engine.images.Inspect(pb.InspectRequest(image=name))).image)
         yield {"stream": f"Loaded image: {familiar(name)}\n" if name in names else f"Loaded image ID: {name}\n"}

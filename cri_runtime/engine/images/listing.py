@@ -8,8 +8,8 @@ from typing import Any
 from cri_runtime.engine.engine import Engine
 from cri_runtime.engine.errors import BadRequest, NotFound
 from cri_runtime.engine.filters import Filters
-from cri_runtime.engine.images.names import find, inspect, removed
-from cri_runtime.images.dockers import document_of, familiar, matching
+from cri_runtime.engine.images.names import find, inspect, report_removal
+from cri_runtime.images.dockers import document_of, familiar, filter_images
 from cri_runtime.images.errors import ImageInputError
 from protos.knarr import images_pb2 as pb
 
@@ -38,7 +38,7 @@ async def _filter_images(
 ) -> list[pb.Image]:
     values = {name: filters.get(name) for name in names if name in filters}
     try:
-        return await matching(images, values, partial(find, engine), filters.until() / 1e9)
+        return await filter_images(images, values, partial(find, engine), filters.until() / 1e9)
     except ImageInputError as err:
         raise BadRequest(str(err)) from None
 
@@ -133,6 +133,6 @@ async def prune(engine: Engine, filters: Filters) -> dict[str, Any]:
     response = (
         await engine.images.Prune(pb.PruneRequest(all=with_tags, images=chosen)) if chosen else pb.PruneResponse()
     )
-    deleted = [row for text in response.deleted if text in chosen for row in removed(engine, chosen[text])]
+    deleted = [row for text in response.deleted if text in chosen for row in report_removal(engine, chosen[text])]
     engine.events.publish("image", "prune", "", {"reclaimed": str(response.freed_bytes)})
     return {"ImagesDeleted": deleted or None, "SpaceReclaimed": response.freed_bytes}

@@ -10,7 +10,7 @@ from cri_runtime.engine.errors import BadRequest, Conflict, NotFound
 from cri_runtime.images.dockers import familiar, repository
 from cri_runtime.images.errors import InvalidReference
 from cri_runtime.images.reference import Reference, parse
-from knarr.rpc.calls import CallFailed, finish
+from knarr.rpc.calls import CallFailed, run_blocking
 from protos.knarr import images_pb2 as pb
 
 log = logging.getLogger(__name__)
@@ -61,23 +61,23 @@ def publish(engine: Engine, action: str, image: pb.Image, name: str = "") -> Non
     engine.events.publish("image", action, image.id, {**image.labels, "name": name or image.id})
 
 
-async def announce(engine: Engine, image_id: str, names: list[str]) -> None:
+async def publish_tags(engine: Engine, image_id: str, names: list[str]) -> None:
     """Publish tag events for an image's new names, and copy it to the cluster's other nodes."""
     image = await find(engine, image_id)
     for name in names:
         publish(engine, "tag", image, reference_of(name).with_default_tag().familiar)
-    await share(engine, names)
+    await replicate(engine, names)
 
 
-async def share(engine: Engine, names: list[str]) -> None:
+async def replicate(engine: Engine, names: list[str]) -> None:
     """Copy images to the cluster's other nodes. A node that fails gets them at the next ``ctl up``."""
-    from knarr.spread import neighbours, spread
+    from knarr.spread import replica_endpoints, replicate_images
 
     endpoint = engine.runtime.endpoint
-    others = neighbours(engine.state_dir, Path(endpoint.removeprefix("unix://")).parent)
+    others = replica_endpoints(engine.state_dir, Path(endpoint.removeprefix("unix://")).parent)
     if names and others:
         try:
-            await asyncio.to_thread(finish, spread(endpoint, others, names))
+            await asyncio.to_thread(run_blocking, replicate_images(endpoint, others, names))
         except (CallFailed, OSError) as err:
             log.warning("cannot copy an image to all nodes", extra={"images": " ".join(names), "cause": str(err)})
 
@@ -86,7 +86,7 @@ async def tag(engine: Engine, source: str, name: str) -> None:
     """Add a name to an image. Raises the same errors as :func:`inspect`."""
     image = await find(engine, source)
     await engine.images.Tag(pb.TagRequest(source=source, target=name))
-    await announce(engine, image.id, [name])
+    await publish_tags(engine, image.id, [name])
 
 
 async def remove(engine: Engine, name: str, force: bool) -> list[dict[str, str]]:
@@ -120,7 +120,7 @@ async def remove(engine: Engine, name: str, force: bool) -> list[dict[str, str]]
         if err.code != "FAILED_PRECONDITION":
             raise
         raise Conflict(f"{prefix} (must be forced) - image is being used by a pod: {err.details}") from None
-    return removed(engine, image)
+    return report_removal(engine, image)
 
 
 def _names_to_remove(image: pb.Image, name: str) -> list[str]:
@@ -142,7 +142,7 @@ async def _untag(engine: Engine, image: pb.Image, names: list[str]) -> list[dict
     return [{"Untagged": familiar(name)} for name in names]
 
 
-def removed(engine: Engine, image: pb.Image) -> list[dict[str, str]]:
+def report_removal(engine: Engine, image: pb.Image) -> list[dict[str, str]]:
     """Publish the events for a removed image and its names, and return the entries for the API response."""
     names = [*image.repo_tags, *image.repo_digests]
     if names:

@@ -24,7 +24,7 @@ _ALIASES = {"x86_64": "amd64", "x86-64": "amd64", "aarch64": "arm64", "i386": "3
 Line = dict[str, Any]
 
 
-def decoded(header: str) -> dict[str, Any]:
+def decode_auth_header(header: str) -> dict[str, Any]:
     """Pure: decode ``X-Registry-Auth`` or ``X-Registry-Config``. As in Docker, an invalid header counts as empty."""
     with suppress(ValueError):
         document = json.loads(base64.urlsafe_b64decode(header + "=="))

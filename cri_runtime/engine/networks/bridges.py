@@ -13,9 +13,9 @@ from ipaddress import ip_address, ip_network
 from pathlib import Path
 
 from cri_runtime.engine.errors import Conflict, Forbidden, Unsupported
-from cri_runtime.engine.networks.definition import Network, Pool, free_subnet, overlap, parsed, with_gateway
+from cri_runtime.engine.networks.definition import Network, Pool, free_subnet, overlap, try_parse, with_gateway
 from cri_runtime.linux import links
-from cri_runtime.network.bridge import POOLS, BridgeNetwork, keep_all
+from cri_runtime.network.bridge import POOLS, BridgeNetwork, repair_forever
 from cri_runtime.network.node import FORWARDING_IPV6, remove_user_bridge
 from knarr.linux import locks, resolver
 from knarr.linux.netlink import Netlink
@@ -34,7 +34,7 @@ class Bridges:
         """The network's bridge, if it is set up."""
         return self._active.get(network.id)
 
-    def is_there(self, network: Network) -> bool:
+    def has_bridge(self, network: Network) -> bool:
         """Whether an engine has created the network's bridge, and it still exists."""
         return (self._directory / network.bridge).exists() and _exists(network.bridge)
 
@@ -59,7 +59,7 @@ class Bridges:
         used += [route.destination for route in routes if route.is_connected]
         # A VPN may route half of all addresses. Only automatic subnets avoid routes and name servers.
         avoided = [*used, *(route.destination for route in routes if route.destination.prefixlen >= 8)]
-        servers = (parsed(ip_address, server) for server in resolver.servers(resolver.read_for_pods().text))
+        servers = (try_parse(ip_address, server) for server in resolver.servers(resolver.read_for_pods().text))
         avoided += map(ip_network, filter(None, servers))
         pools: dict[int, Pool] = {ip_network(pool["Subnet"]).version: pool for pool in network.pools}
         for version in versions:
@@ -86,7 +86,7 @@ class Bridges:
             raise
         self._active[network.id] = self._watched[bridge.table] = bridge
         if self._watcher is None or self._watcher.done():
-            self._watcher = asyncio.create_task(keep_all(self._watched), name="keep bridges")
+            self._watcher = asyncio.create_task(repair_forever(self._watched), name="keep bridges")
         return bridge
 
     async def remove(self, name: str, id: str = "") -> None:
@@ -95,7 +95,7 @@ class Bridges:
         if (self._directory / name).exists():
             await asyncio.to_thread(remove_user_bridge, self._directory / name)
 
-    async def remove_strays(self, networks: Iterable[Network]) -> None:
+    async def remove_orphans(self, networks: Iterable[Network]) -> None:
         """Remove the bridges of networks whose creation or removal was interrupted. Raises OSError."""
         for name in {path.name for path in self._directory.glob("*")} - {network.bridge for network in networks}:
             await self.remove(name)
@@ -107,7 +107,7 @@ class Bridges:
 
 
 @asynccontextmanager
-async def choosing() -> AsyncIterator[None]:
+async def allocation_lock() -> AsyncIterator[None]:
     """Block subnet allocation by other engines on this host until the new subnets are visible on a bridge."""
     with locks.open_lock(locks.ALLOCATION) as file:
         await asyncio.to_thread(fcntl.flock, file, fcntl.LOCK_EX)

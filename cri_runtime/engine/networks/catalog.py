@@ -18,13 +18,13 @@ from cri_runtime.engine import stored
 from cri_runtime.engine.containers.record import Document
 from cri_runtime.engine.errors import BadRequest, Conflict, EngineError, Forbidden, NotFound
 from cri_runtime.engine.events import Events
-from cri_runtime.engine.networks.bridges import Bridges, choosing
+from cri_runtime.engine.networks.bridges import Bridges, allocation_lock
 from cri_runtime.engine.networks.definition import (
     NAME,
-    OF_PODS,
+    POD_NETWORKS,
     PREDEFINED,
     Network,
-    define,
+    from_request,
     overlap,
     predefined,
     with_gateway,
@@ -34,7 +34,7 @@ from cri_runtime.network.bridge import BridgeNetwork
 from cri_runtime.network.errors import AddressTaken, NetworkError
 from cri_runtime.network.node import USER_BRIDGES
 from cri_runtime.pod import files
-from knarr.files import DRAFT_SUFFIX, make_directory, remove_durably, replace_file
+from knarr.files import TEMP_SUFFIX, make_directory, remove_durably, replace_file
 from knarr.stored import from_stored
 
 log = logging.getLogger(__name__)
@@ -58,7 +58,7 @@ class Catalog:
 
     async def load(self) -> None:
         """Read the records, and remove the bridges that have none. Raises UnsupportedVersion."""
-        for temporary in self._directory.glob(f"*{DRAFT_SUFFIX}"):
+        for temporary in self._directory.glob(f"*{TEMP_SUFFIX}"):
             temporary.unlink(missing_ok=True)
         for path in self._directory.glob("*.json"):
             try:
@@ -67,7 +67,7 @@ class Catalog:
             except stored.DAMAGED as err:
                 self.unreadable.append(str(path))
                 log.warning("cannot read a network's record", extra={"path": str(path), "cause": repr(err)})
-        await self.bridges.remove_strays(self._by_name.values())
+        await self.bridges.remove_orphans(self._by_name.values())
 
     def all(self) -> list[Network]:
         """All networks, in the order of their names."""
@@ -76,7 +76,7 @@ class Catalog:
     def get(self, name: str) -> Network | None:
         """The network with exactly this name."""
         network, config = self._by_name.get(name), self._runtime.config
-        if network and name in OF_PODS and not network.pools and not config["cni_conf_dir"]:
+        if network and name in POD_NETWORKS and not network.pools and not config["cni_conf_dir"]:
             # The control plane may give the runtime its range at any time.
             cidr = config["pod_cidr"] or files.read(f"{config['root']}/pod-cidr").strip()
             network.pools = [with_gateway({"Subnet": cidr})] if cidr else []
@@ -96,7 +96,7 @@ class Catalog:
 
     async def create(self, request: Document) -> Network:
         """Create a network with its bridge, from a request with the schema ``definition.REQUEST``."""
-        network = define(request, secrets.token_hex(32), time.time_ns())
+        network = from_request(request, secrets.token_hex(32), time.time_ns())
         async with self._lock:
             if network.name in self._by_name:
                 raise Conflict(f"network with name {network.name} already exists")
@@ -117,17 +117,17 @@ class Catalog:
         async with self._lock:
             if bridge := self.bridges.get(network):
                 return bridge
-            if not self.bridges.is_there(network):
+            if not self.bridges.has_bridge(network):
                 return await self._create_bridge(network)
-            with worded():
+            with translate_network_errors():
                 return await self.bridges.set_up(network)
 
     async def _create_bridge(self, network: Network) -> BridgeNetwork:
-        async with choosing():
+        async with allocation_lock():
             self.bridges.place(network, (other for other in self._by_name.values() if not other.is_predefined))
             make_directory(self._directory, 0o700)
             replace_file(self._path(network), stored.encode(asdict(network)), durable=True)
-            with worded():
+            with translate_network_errors():
                 return await self.bridges.set_up(network)
 
     async def remove(self, network: Network) -> None:
@@ -152,7 +152,7 @@ class Catalog:
 
 
 @contextmanager
-def worded() -> Iterator[None]:
+def translate_network_errors() -> Iterator[None]:
     """Convert the errors of a bridge to engine errors."""
     try:
         yield

@@ -15,7 +15,7 @@ from cri_runtime.network.types import Subnet, UserNetwork
 BRIDGE, CLUSTER, HOST, NONE = "bridge", "knarr", "host", "none"
 PREDEFINED = {BRIDGE: "bridge", CLUSTER: "bridge", HOST: "host", NONE: "null"}
 """The networks that always exist, and their drivers."""
-OF_PODS = (BRIDGE, CLUSTER)
+POD_NETWORKS = (BRIDGE, CLUSTER)
 """Both are the runtime's pod network. The second also resolves the names of containers and of cluster services."""
 
 NAME, MTU = "com.docker.network.bridge.name", "com.docker.network.driver.mtu"
@@ -29,7 +29,7 @@ RESTRICTIONS = {
     "com.docker.network.bridge.inhibit_ipv4": ("0", "f", "false"),
 }
 """Unimplemented driver options that can restrict access, each with the values that do not restrict it."""
-TRUTH = {"1": True, "t": True, "true": True, "0": False, "f": False, "false": False}
+BOOLEANS = {"1": True, "t": True, "true": True, "0": False, "f": False, "false": False}
 SWARM_ONLY = (
     'This node is not a swarm manager. Use "docker swarm init" or "docker swarm join" to connect this node to swarm '
     "and try again."
@@ -105,7 +105,7 @@ class Network:
             Subnet(pool["Subnet"], pool["Gateway"], pool.get("IPRange", ""), tuple(_auxiliary(pool)))
             for pool in self.pools
         )
-        has_icc, masquerades = (TRUTH[self.options.get(name, "1").lower()] for name in (ICC, MASQUERADE))
+        has_icc, masquerades = (BOOLEANS[self.options.get(name, "1").lower()] for name in (ICC, MASQUERADE))
         return UserNetwork(tuple(subnets), self.is_internal, has_icc, masquerades)
 
 
@@ -114,7 +114,7 @@ def predefined(name: str) -> Network:
     return Network(hashlib.sha256(name.encode()).hexdigest(), name)
 
 
-def define(request: dict[str, Any], id: str, now_ns: int) -> Network:
+def from_request(request: dict[str, Any], id: str, now_ns: int) -> Network:
     """Create a Network from a request with the schema REQUEST, including its explicit subnets. Raises EngineError."""
     _check_kind(request)
     options = request["Options"] or {}
@@ -124,8 +124,8 @@ def define(request: dict[str, Any], id: str, now_ns: int) -> Network:
         if name in RESTRICTIONS and value.lower() not in RESTRICTIONS[name]:
             raise Unsupported(f"the option {name}={value} cannot be enforced: use --internal to isolate a network")
     requested = [{name: value for name, value in pool.items() if value} for pool in request["IPAM"]["Config"] or ()]
-    if errors := [error for pool in requested if pool for error in _faults(pool)]:
-        raise BadRequest(f"invalid network config:\n{listed(errors)}")
+    if errors := [error for pool in requested if pool for error in _pool_errors(pool)]:
+        raise BadRequest(f"invalid network config:\n{join_errors(errors)}")
     pools, automatic = [], []
     for version in (4, 6) if request["EnableIPv6"] else (4,):
         match [pool for pool in requested if pool and ip_network(pool["Subnet"]).version == version]:
@@ -155,7 +155,7 @@ def unsupported_settings(request: dict[str, Any]) -> Iterator[str]:
         yield f"The scope {request['Scope']}"
 
 
-def listed(errors: Sequence[str]) -> str:
+def join_errors(errors: Sequence[str]) -> str:
     """Join several errors into one message, as Docker does."""
     return errors[0] if len(errors) == 1 else "\n".join(f"* {error}" for error in errors)
 
@@ -185,11 +185,11 @@ def _is_valid_option(name: str, value: str) -> bool:
     if name == MTU:
         return re.fullmatch(r"[0-9]{1,5}", value) is not None and int(value) < 1 << 16
     if name == HOST_BINDING:
-        return isinstance(parsed(ip_address, value), IPv4Address)
-    return name not in (ICC, MASQUERADE) or value.lower() in TRUTH
+        return isinstance(try_parse(ip_address, value), IPv4Address)
+    return name not in (ICC, MASQUERADE) or value.lower() in BOOLEANS
 
 
-def parsed(parse: Any, text: str, **options: bool) -> Any:
+def try_parse(parse: Any, text: str, **options: bool) -> Any:
     """The result of ``ip_address`` or ``ip_network``; None if the text is invalid."""
     try:
         return None if "%" in text else parse(text, **options)
@@ -197,24 +197,24 @@ def parsed(parse: Any, text: str, **options: bool) -> Any:
         return None
 
 
-def _faults(pool: Pool) -> Iterator[str]:
+def _pool_errors(pool: Pool) -> Iterator[str]:
     text = pool.get("Subnet", "")
-    subnet = parsed(ip_network, text, strict=False) if "/" in text else None
+    subnet = try_parse(ip_network, text, strict=False) if "/" in text else None
     if subnet is None:
         yield f"invalid subnet {text}: invalid CIDR block notation"
         return
-    if parsed(ip_network, text) is None:
+    if try_parse(ip_network, text) is None:
         yield f"invalid subnet {text}: it should be {subnet}"
     if subnet.num_addresses < 4 or subnet.prefixlen < 8 or subnet.is_loopback or subnet.is_multicast:
         yield f"invalid subnet {text}: it needs a prefix of 8 bits or more, and at least 4 unicast addresses"
     if dynamic := pool.get("IPRange"):
-        part = parsed(ip_network, dynamic)
+        part = try_parse(ip_network, dynamic)
         if part is None or part.version != subnet.version or not part.subnet_of(subnet):
             yield f"invalid ip-range {dynamic}: parent subnet {text} doesn't contain ip-range"
     named = {f"gateway {pool['Gateway']}": pool["Gateway"]} if "Gateway" in pool else {}
     named |= {f"auxiliary address {name}": value for name, value in pool.get("AuxiliaryAddresses", {}).items()}
     for label, value in named.items():
-        if (address := parsed(ip_address, value)) is None or address not in subnet:
+        if (address := try_parse(ip_address, value)) is None or address not in subnet:
             yield f"invalid {label}: parent subnet {text} doesn't contain this address"
 
 

@@ -8,7 +8,7 @@ from ipaddress import ip_address
 
 from cri_runtime.engine.containers.record import Container, Document, Port
 from cri_runtime.engine.errors import BadRequest
-from cri_runtime.engine.networks.definition import BRIDGE, CLUSTER, HOST, NONE, Network, listed, parsed
+from cri_runtime.engine.networks.definition import BRIDGE, CLUSTER, HOST, NONE, Network, join_errors, try_parse
 from cri_runtime.engine.shapes import Map, NoAction, Pointer, conform
 from cri_runtime.linux.links import Address, mac_of
 
@@ -32,7 +32,7 @@ IS_SHARED = (
 )
 
 
-def completed(container: Container) -> dict[str, Document]:
+def normalize(container: Container) -> dict[str, Document]:
     """Normalize a container's endpoints to the schema ENDPOINT, with the network mode's first. Raises BadRequest."""
     if container.joined or container.config["NetworkDisabled"]:
         return {}
@@ -45,7 +45,7 @@ def completed(container: Container) -> dict[str, Document]:
     return endpoints
 
 
-def check_together(names: Sequence[str]) -> None:
+def check_combination(names: Sequence[str]) -> None:
     """Raises BadRequest if a container cannot be in all these networks."""
     if HOST in names and len(names) > 1:
         raise BadRequest(IS_SHARED)
@@ -59,13 +59,13 @@ def check_settings(container: Container) -> None:
     config, host = container.config, container.host
     _check_lines(config, host)
     for server in host["Dns"] or ():
-        if " " in server or not parsed(ip_address, server.partition("%")[0]):
+        if " " in server or not try_parse(ip_address, server.partition("%")[0]):
             raise BadRequest(f'invalid DNS server "{server}": must be an IP address')
     for word in (*(host["DnsSearch"] or ()), *(host["DnsOptions"] or ())):
         if not re.fullmatch(r"\S*", word):
             raise BadRequest(f'invalid DNS search domain or option "{word}": must not contain whitespace')
     for name, address in extra_hosts(container):
-        if not re.fullmatch(r"\S+", name) or not (address == HOST_GATEWAY or parsed(ip_address, address)):
+        if not re.fullmatch(r"\S+", name) or not (address == HOST_GATEWAY or try_parse(ip_address, address)):
             raise BadRequest(f'invalid IP address in add-host: "{address}" for the name "{name}"')
     if host["NetworkMode"] == HOST and host["Links"]:
         raise BadRequest("conflicting options: host type networking can't be used with links")
@@ -102,7 +102,7 @@ def _check_lines(config: Document, host: Document) -> None:
 def check(endpoint: Document, network: Network | None) -> None:
     """Raises BadRequest if the endpoint is invalid or does not fit ``network``, which is None if it does not exist."""
     if errors := [*_endpoint_errors(endpoint), *(_network_errors(endpoint, network) if network else ())]:
-        raise BadRequest(f"invalid endpoint settings:\n{listed(errors)}")
+        raise BadRequest(f"invalid endpoint settings:\n{join_errors(errors)}")
 
 
 def unsupported_options(endpoint: Document) -> list[str]:
@@ -116,10 +116,10 @@ def _endpoint_errors(endpoint: Document) -> Iterator[str]:
         if not text.isprintable():
             yield f"invalid alias {json.dumps(text)}: remove line breaks and other control characters"
     for version in (4, 6):
-        if (text := ipam.get(f"IPv{version}Address")) and getattr(parsed(ip_address, text), "version", 0) != version:
+        if (text := ipam.get(f"IPv{version}Address")) and getattr(try_parse(ip_address, text), "version", 0) != version:
             yield f"invalid IPv{version} address: {text}"
     for text in ipam.get("LinkLocalIPs") or ():
-        if not getattr(parsed(ip_address, text), "is_link_local", False):
+        if not getattr(try_parse(ip_address, text), "is_link_local", False):
             yield f"invalid link-local IP address: {text}"
     if (mac := endpoint["MacAddress"]) and not re.fullmatch(r"[\da-f][02468ace]([:-][\da-f]{2}){5}", mac.lower()):
         yield f"invalid MAC address {mac}: must have six bytes, of which the first is even"
@@ -131,11 +131,11 @@ def _endpoint_errors(endpoint: Document) -> Iterator[str]:
 
 
 def _network_errors(endpoint: Document, network: Network) -> Iterator[str]:
-    if endpoint["Aliases"] and not has_names(network):
+    if endpoint["Aliases"] and not has_dns(network):
         yield "network-scoped alias is supported only for containers in user defined networks"
     if network.is_predefined and IFNAME in (endpoint["DriverOpts"] or {}):
         yield "an interface name is supported on user defined networks only"
-    for address in wanted_addresses(endpoint):
+    for address in static_addresses(endpoint):
         if network.is_predefined:
             yield "user specified IP address is supported on user defined networks only"
         elif address.version in network.automatic:
@@ -144,15 +144,15 @@ def _network_errors(endpoint: Document, network: Network) -> Iterator[str]:
             yield f"no configured subnet or ip-range contain the IP address {address}"
 
 
-def has_names(network: Network) -> bool:
+def has_dns(network: Network) -> bool:
     """Whether the containers of a network can resolve each other's names."""
     return network.name == CLUSTER or not network.is_predefined
 
 
-def wanted_addresses(endpoint: Document) -> list[Address]:
+def static_addresses(endpoint: Document) -> list[Address]:
     """The addresses from ``--ip`` and ``--ip6``."""
     texts = ((endpoint["IPAMConfig"] or {}).get(name, "") for name in ("IPv4Address", "IPv6Address"))
-    return list(filter(None, (parsed(ip_address, text) for text in texts)))
+    return list(filter(None, (try_parse(ip_address, text) for text in texts)))
 
 
 def sysctls(endpoint: Document) -> list[str]:
@@ -183,7 +183,9 @@ def id_of(sandbox_id: str, network: Network) -> str:
     return hashlib.sha256(f"{sandbox_id} {network.id}".encode()).hexdigest()
 
 
-def shown(container: Container, endpoint: Document, network: Network | None, ips: Sequence[str]) -> Document:
+def endpoint_settings(
+    container: Container, endpoint: Document, network: Network | None, ips: Sequence[str]
+) -> Document:
     """Return Docker's EndpointSettings. ``ips`` are the addresses of a running container."""
     pools = [(pool["Gateway"], int(pool["Subnet"].partition("/")[2])) for pool in network.pools] if network else []
     (ip, ip6), (v4, v6) = [*ips, "", ""][:2], [*pools[: len(ips)], ("", 0), ("", 0)][:2]
@@ -201,7 +203,7 @@ def shown(container: Container, endpoint: Document, network: Network | None, ips
         "IPv6Gateway": "" if is_internal else v6[0],
         "GlobalIPv6Address": ip6,
         "GlobalIPv6PrefixLen": v6[1],
-        "DNSNames": dns_names(container, endpoint) if network and has_names(network) else None,
+        "DNSNames": dns_names(container, endpoint) if network and has_dns(network) else None,
     }
 
 

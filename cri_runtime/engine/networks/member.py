@@ -9,8 +9,8 @@ from pathlib import Path
 from cri_runtime.engine.containers.record import Container, Document, Port
 from cri_runtime.engine.containers.translate import port_mapping
 from cri_runtime.engine.networks import endpoints
-from cri_runtime.engine.networks.catalog import Catalog, worded
-from cri_runtime.engine.networks.definition import BRIDGE, OF_PODS, Network
+from cri_runtime.engine.networks.catalog import Catalog, translate_network_errors
+from cri_runtime.engine.networks.definition import BRIDGE, POD_NETWORKS, Network
 from cri_runtime.engine.runtime import Runtime
 from cri_runtime.linux import links
 from cri_runtime.network.bridge import EXISTS, GONE, INTERFACE, device_of
@@ -46,11 +46,11 @@ class Member:
 
     def ips(self, network: Network) -> list[str]:
         """Its addresses in a network: the IPv4 address, optionally followed by an IPv6 address."""
-        return self._pod_ips if network.name in OF_PODS else self._ips.get(network.id, [])
+        return self._pod_ips if network.name in POD_NETWORKS else self._ips.get(network.id, [])
 
     def owner(self, network: Network) -> str:
         """The ID under which it is attached to the network's bridge."""
-        return self._sandbox_id if network.name in OF_PODS else endpoints.id_of(self._sandbox_id, network)
+        return self._sandbox_id if network.name in POD_NETWORKS else endpoints.id_of(self._sandbox_id, network)
 
     def adopt(self, networks: list[Network]) -> None:
         """Take over the connections of a previous engine. The bridges must be set up."""
@@ -68,7 +68,7 @@ class Member:
         priorities = {name: endpoint["GwPriority"] for name, endpoint in self.container.endpoints.items()}
 
         def rank(network: Network) -> tuple[int, bool, int, str]:
-            return -priorities.get(network.name, 0), network.name not in OF_PODS, -len(network.pools), network.name
+            return -priorities.get(network.name, 0), network.name not in POD_NETWORKS, -len(network.pools), network.name
 
         return sorted((network for network in self.networks if self.ips(network) and not network.is_internal), key=rank)
 
@@ -87,7 +87,7 @@ class Member:
         self.networks += new
         if self.netns is None:
             return
-        has_pods = any(network.name in OF_PODS for network in desired)
+        has_pods = any(network.name in POD_NETWORKS for network in desired)
         if self._pod_ips and not has_pods:
             await self._set_pod_network(False)
             await asyncio.to_thread(_delete, self._sandbox_id)
@@ -96,7 +96,7 @@ class Member:
                 await asyncio.to_thread(_delete, self.owner(network))
         for network in desired:
             endpoint, is_missing = self.container.endpoints[network.name], not self.ips(network)
-            if is_missing and network.name in OF_PODS:
+            if is_missing and network.name in POD_NETWORKS:
                 await self._set_pod_network(True)
             elif is_missing and not network.is_predefined:
                 await self._join(network, endpoint, self.netns)
@@ -116,14 +116,14 @@ class Member:
     async def _join(self, network: Network, endpoint: Document, netns: Path) -> None:
         bridge = await self._catalog.bridge_of(network)
         interface = (endpoint["DriverOpts"] or {}).get(endpoints.IFNAME, INTERFACE)
-        with worded():
-            joined = await bridge.join(self.owner(network), netns, endpoints.wanted_addresses(endpoint), interface)
+        with translate_network_errors():
+            joined = await bridge.join(self.owner(network), netns, endpoints.static_addresses(endpoint), interface)
         self._ips[network.id] = joined.ips
 
     async def leave(self, network: Network) -> bool:
         """Release its addresses and ports in a user-defined network; return whether it had any. Raises EngineError."""
         if bridge := self._catalog.bridges.get(network):
-            with worded():
+            with translate_network_errors():
                 await bridge.detach(self.owner(network))
         self.networks.remove(network)
         return self._ips.pop(network.id, None) is not None
@@ -153,15 +153,15 @@ class Member:
         """Set the default routes. Cluster traffic keeps using the pod network, whose packets must fit into a tunnel."""
         mtu, self._routed = uplink_mtu() - TUNNEL_BYTES, self._default_routes()
         routes = [
-            links.add_route(ip_address(gateway), mtu if network.name in OF_PODS else 0, replaces=replaces)
+            links.add_route(ip_address(gateway), mtu if network.name in POD_NETWORKS else 0, replaces=replaces)
             for network, gateway in self._routed.values()
         ]
-        if self._pod_ips and self.gateway and self.gateway.name not in OF_PODS:
+        if self._pod_ips and self.gateway and self.gateway.name not in POD_NETWORKS:
             pool = self._catalog.find(BRIDGE).pools[0]
             destinations = (ip_network(cidr) for cidr in self._catalog.cluster if cidr != pool["Subnet"])
             routes += [links.add_route(ip_address(pool["Gateway"]), mtu, destination) for destination in destinations]
         if routes:
-            with netns.open("rb") as namespace, links.inside(namespace.fileno()) as kernel:
+            with netns.open("rb") as namespace, links.netlink_in(namespace.fileno()) as kernel:
                 kernel.request(*routes)
 
     async def publish(self, ports: Sequence[Port]) -> None:
@@ -175,10 +175,10 @@ class Member:
             await self._publish_in(self._publisher, ports)
 
     async def _publish_in(self, network: Network, ports: Sequence[Port]) -> None:
-        if network.name in OF_PODS:
+        if network.name in POD_NETWORKS:
             await self._set_pod_network(True, ports)
         else:
-            with worded():
+            with translate_network_errors():
                 await (await self._catalog.bridge_of(network)).publish(self.owner(network), map(port_mapping, ports))
 
 

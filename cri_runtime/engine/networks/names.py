@@ -66,7 +66,7 @@ def find(name: str, kind: int, view: View) -> server.Answer | None:
     return None
 
 
-def in_cluster(name: str) -> str:
+def to_cluster_name(name: str) -> str:
     """Qualify ``name`` as a pod in the default namespace would; empty if it cannot be a cluster name. Pure.
 
     The server qualifies names itself, because search domains in resolv.conf would give services precedence over
@@ -114,7 +114,7 @@ class _Forwarder(Upstream):
     async def _ask_cluster(self, address: str, query: DNSRecord, tcp: bool) -> bytes:
         """Return the cluster's response under the queried name; empty if it is not a cluster name."""
         question, name = query.q, str(query.q.qname).rstrip(".").lower()
-        if not (full := in_cluster(name)):
+        if not (full := to_cluster_name(name)):
             return b""
         query.questions = [DNSQuestion(full, question.qtype)]
         response = DNSRecord.parse(await _NamespaceUpstream(self._netns, [address]).ask(query.pack(), tcp))
@@ -140,7 +140,7 @@ async def start(netns: Path, view: Callable[[], View]) -> AsyncExitStack:
     """Serve DNS in a network namespace until the returned stack is closed. Raises OSError."""
     with netns.open("rb") as namespace, entered(namespace.fileno()):
         tables = Netlink(NETLINK_NETFILTER)
-        sockets = server.bound(DNS_ADDRESS, LISTEN_PORT)
+        sockets = server.bind_sockets(DNS_ADDRESS, LISTEN_PORT)
     stack = AsyncExitStack()
     try:
         tables.request(*_redirection())

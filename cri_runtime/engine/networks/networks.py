@@ -10,12 +10,20 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from cri_runtime.engine.containers.record import Container, Document
-from cri_runtime.engine.containers.translate import Wiring
-from cri_runtime.engine.errors import FAILURES, BadRequest, Conflict, EngineError, Forbidden, NotFound, Unsupported
+from cri_runtime.engine.containers.translate import SandboxConnections
+from cri_runtime.engine.errors import (
+    EXPECTED_ERRORS,
+    BadRequest,
+    Conflict,
+    EngineError,
+    Forbidden,
+    NotFound,
+    Unsupported,
+)
 from cri_runtime.engine.events import Events
 from cri_runtime.engine.networks import endpoints, files, ports
-from cri_runtime.engine.networks.catalog import Catalog, worded
-from cri_runtime.engine.networks.definition import BRIDGE, CLUSTER, HOST, HOST_BINDING, NONE, OF_PODS, Network
+from cri_runtime.engine.networks.catalog import Catalog, translate_network_errors
+from cri_runtime.engine.networks.definition import BRIDGE, CLUSTER, HOST, HOST_BINDING, NONE, POD_NETWORKS, Network
 from cri_runtime.engine.networks.member import Member
 from cri_runtime.engine.runtime import Runtime
 from cri_runtime.engine.shapes import conform
@@ -49,8 +57,8 @@ class Networks:
         endpoints.check_settings(container)
         if container.joined:
             host["NetworkMode"] = f"container:{getattr(self._find(container.joined), 'id', container.joined)}"
-        container.endpoints = self._by_name(endpoints.completed(container))
-        endpoints.check_together([*container.endpoints])
+        container.endpoints = self._by_name(endpoints.normalize(container))
+        endpoints.check_combination([*container.endpoints])
         for name, endpoint in container.endpoints.items():
             try:
                 self._check(endpoint, name)
@@ -59,7 +67,7 @@ class Networks:
         for name, _ in self._links(container):
             if self._find(name) is None:
                 raise BadRequest(f"could not get container for {name}: No such container: {name}")
-        if ports.wanted(container.config, host) and (mode := host["NetworkMode"]) in (HOST, NONE):
+        if ports.requested_ports(container.config, host) and (mode := host["NetworkMode"]) in (HOST, NONE):
             return [f"Published ports are discarded when using {mode} network mode"]
         if [*container.endpoints] == [BRIDGE] and not host["Dns"] and (missing := resolver.read_for_pods().missing):
             return [f"{missing}, or use --dns"]
@@ -85,24 +93,24 @@ class Networks:
     def _refuse_with_cni(self, feature: str) -> None:
         raise Unsupported(f"{feature} requires the runtime's built-in bridge, but this runtime uses CNI plugins")
 
-    def is_late(self, container: Container) -> bool:
+    def defers_sandbox(self, container: Container) -> bool:
         """Whether its sandbox depends on other containers or on free ports, and so must be created at start time."""
         has_ports = container.host["PortBindings"] or container.host["PublishAllPorts"]
         return bool(container.joined or self._links(container) or (self._uses_cni and has_ports))
 
-    async def wiring(self, container: Container) -> Wiring:
+    async def sandbox_connections(self, container: Container) -> SandboxConnections:
         """Return the network configuration for the container's next sandbox."""
         if container.joined:
             target = self.require_running(container.joined, "cannot join network namespace of a non running container")
             while target.joined:
                 target = self.require_running(target.joined, "cannot join network namespace of a non running container")
-            return Wiring(target.sandbox_id, files=_mounted(target))
+            return SandboxConnections(target.sandbox_id, files=_etc_mounts(target))
         for name in files.NAMES:
             (container.directory / name).touch(0o644)
         write(
             container.directory / "hostname", f"{container.config['Hostname']}\n"
         )  # programs find their id in its path
-        network = HOST if HOST in container.endpoints else "" if container.endpoints.keys() & OF_PODS else NONE
+        network = HOST if HOST in container.endpoints else "" if container.endpoints.keys() & POD_NETWORKS else NONE
         env = [
             line
             for alias, target, ip in self._resolve_links(container)
@@ -111,7 +119,7 @@ class Networks:
         container.state.ports = []
         if self._uses_cni and not network:
             self._choose_ports(container, None)
-        return Wiring(network, container.state.ports, files=_mounted(container), env=env)
+        return SandboxConnections(network, container.state.ports, files=_etc_mounts(container), env=env)
 
     async def attach(self, container: Container) -> None:
         """Connect the sandbox of a container that is about to start."""
@@ -150,7 +158,7 @@ class Networks:
         members = [await self._member(container) for container in self._table.values() if container.cri_id in ids]
         for network in filter(self.catalog.bridges.has_members, self.catalog.all()):
             live = {member.owner(network) for member in members if network.name in member.container.endpoints}
-            with _log_errors(network.name), worded():
+            with _log_errors(network.name), translate_network_errors():
                 await (await self.catalog.bridge_of(network)).reconcile(live)
         for member in members:
             self._members[member.container.id], member.is_announced = member, True
@@ -187,7 +195,7 @@ class Networks:
         elif member.netns and not container.state.ports:
             self._choose_ports(container, member.gateway)
         await member.publish(container.state.ports)
-        if member.netns and not member.dns and any(map(endpoints.has_names, networks)):
+        if member.netns and not member.dns and any(map(endpoints.has_dns, networks)):
             await self._serve_names(member, member.netns)
         for name, text in self._render_files(member).items():
             files.update(_file(member, name), member.files.get(name), text)
@@ -199,13 +207,13 @@ class Networks:
         member.dns = await names.start(netns, partial(self._view, member))
 
     def _choose_ports(self, container: Container, gateway: Network | None) -> None:
-        requested = ports.wanted(
+        requested = ports.requested_ports(
             container.config, container.host, gateway.options.get(HOST_BINDING, "") if gateway else ""
         )
         try:
             container.state.ports = self._reserved.choose(container.id, requested)
         except EngineError as err:
-            holder = self._table.get(self._reserved.holder(err.port)) if isinstance(err, ports.Taken) else None
+            holder = self._table.get(self._reserved.holder(err.port)) if isinstance(err, ports.PortAllocated) else None
             cause = f'{err}, to container "{holder.name}"' if holder else str(err)
             text = f"driver failed programming external connectivity on endpoint {container.name} ({container.id})"
             raise EngineError(f"{text}: {cause}") from err
@@ -283,7 +291,7 @@ class Networks:
                 known = endpoints.dns_names(member.container, member.container.endpoints[network.name])
                 yield names.Host([*known, *(alias for name, alias in links if name in known)], member.ips(network))
 
-        named = {network.name: partial(hosts, network) for network in client.networks if endpoints.has_names(network)}
+        named = {network.name: partial(hosts, network) for network in client.networks if endpoints.has_dns(network)}
         cluster_dns = self._runtime.config.get("cluster_dns", "") if CLUSTER in named else ""
         return names.View(named, container.host["Dns"] or (), client.gateway is None, cluster_dns)
 
@@ -319,7 +327,7 @@ class Networks:
             raise Forbidden(f"endpoint with name {container.name} already exists in network {network.name}")
         if network.name == HOST:
             raise BadRequest(endpoints.HOST_IS_FIXED)
-        endpoints.check_together([*(container.endpoints | {network.name: endpoint})])
+        endpoints.check_combination([*(container.endpoints | {network.name: endpoint})])
         self._check(endpoint, network.name)
         await self._change(container, container.endpoints | {network.name: endpoint}, network, "connect")
 
@@ -346,7 +354,7 @@ class Networks:
             if member:
                 await self._converge(member, [*map(self.catalog.find, new)])
             container.save_settings()
-        except FAILURES:
+        except EXPECTED_ERRORS:
             container.endpoints = old
             if member:
                 await self._converge(member, [*map(self.catalog.find, old)])
@@ -369,7 +377,7 @@ class Networks:
         for name, endpoint in container.endpoints.items():
             network = self.catalog.get(name)
             ips = member.ips(network) if member and network else []
-            settings[name] = endpoints.shown(container, endpoint, network, ips)
+            settings[name] = endpoints.endpoint_settings(container, endpoint, network, ips)
             if ips and self._uses_cni:
                 settings[name]["Gateway"] = self.host_gateway(ips)
         if not (member and any(map(member.ips, member.networks))):
@@ -378,7 +386,7 @@ class Networks:
         return endpoints.network_settings(settings, exposed, container.state.ports, str(member.netns or ""))
 
 
-def _mounted(container: Container) -> dict[str, str]:
+def _etc_mounts(container: Container) -> dict[str, str]:
     return {
         f"/etc/{name}": str(path)
         for name in (*files.NAMES, "hostname")
@@ -397,5 +405,5 @@ def _log_errors(name: str) -> Iterator[None]:
     """Log recovery errors: one network or container must not prevent the engine from starting."""
     try:
         yield
-    except FAILURES as err:
+    except EXPECTED_ERRORS as err:
         log.warning("cannot take over a network", extra={"of": name, "cause": str(err)})

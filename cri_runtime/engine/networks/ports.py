@@ -16,7 +16,7 @@ from cri_runtime.engine.containers.record import Port
 from cri_runtime.engine.containers.settings import parse_port
 from cri_runtime.engine.containers.translate import PROTOCOLS
 from cri_runtime.engine.errors import BadRequest, EngineError
-from cri_runtime.engine.networks.definition import parsed
+from cri_runtime.engine.networks.definition import try_parse
 from cri_runtime.network import hostports
 from cri_runtime.network.hostports import HostPort
 from knarr.linux.netlink import NETLINK_NETFILTER, Netlink
@@ -28,12 +28,12 @@ SOCKETS_MAX = 32
 """How many sockets are kept for one container. A port range would otherwise exhaust the file descriptors."""
 
 
-def in_kernel(port: Port) -> HostPort:
+def to_host_port(port: Port) -> HostPort:
     """Convert a port to its entry in the kernel's maps, without the target. Pure."""
     return HostPort(hostports.PROTOCOLS[PROTOCOLS.index(port.protocol)], port.host_port, 0, port.host_ip, "")
 
 
-class Taken(EngineError):
+class PortAllocated(EngineError):
     """Another container or a pod has published ``port``."""
 
     def __init__(self, port: Port) -> None:
@@ -54,7 +54,7 @@ def _numbers(text: str) -> range:
     return range(int(match[1]) or 1, int(match[2] or match[1]) + 1)
 
 
-def wanted(config: dict[str, Any], host: dict[str, Any], default_ip: str = "") -> list[tuple[Port, range]]:
+def requested_ports(config: dict[str, Any], host: dict[str, Any], default_ip: str = "") -> list[tuple[Port, range]]:
     """The ports that a container publishes, each with its acceptable host ports. An empty range means any port.
 
     Pure. Raises BadRequest.
@@ -63,7 +63,7 @@ def wanted(config: dict[str, Any], host: dict[str, Any], default_ip: str = "") -
     for name, bindings in (host.get("PortBindings") or {}).items():
         for binding in bindings or [{}]:
             text, choice = binding.get("HostIp") or default_ip or ANYWHERE, _numbers(binding.get("HostPort", ""))
-            address = parsed(ip_address, text)
+            address = try_parse(ip_address, text)
             if address is None or (address.version == 6 and not address.is_unspecified):
                 raise BadRequest(f'invalid host IP "{text}": ports are published on IPv4 addresses')
             host_ip = "" if address.is_unspecified else text
@@ -91,8 +91,8 @@ class Reservations:
         self._kernel = self._kernel or Netlink(NETLINK_NETFILTER)
         taken: dict[int, list[HostPort]] = {}
         for mapping in (
-            *hostports.mapped(self._kernel),
-            *(in_kernel(port) for reserved in self._held.values() for port in reserved),
+            *hostports.list_host_ports(self._kernel),
+            *(to_host_port(port) for reserved in self._held.values() for port in reserved),
         ):
             taken.setdefault(mapping.host_port, []).append(mapping)
         held = self._held[owner] = {}
@@ -102,7 +102,7 @@ class Reservations:
                 if bound and len(held) >= SOCKETS_MAX:
                     bound.close()
                 held[chosen] = bound
-                taken.setdefault(chosen.host_port, []).append(in_kernel(chosen))
+                taken.setdefault(chosen.host_port, []).append(to_host_port(chosen))
         except EngineError:
             self.release(owner)
             raise
@@ -118,7 +118,9 @@ class Reservations:
     def holder(self, port: Port) -> str:
         """The owner of the reservation that collides with ``port``; empty if there is none."""
         owners = (
-            owner for owner, held in self._held.items() if any(map(in_kernel(port).collides, map(in_kernel, held)))
+            owner
+            for owner, held in self._held.items()
+            if any(map(to_host_port(port).collides, map(to_host_port, held)))
         )
         return next(owners, "")
 
@@ -132,14 +134,14 @@ def _first_free(
     port: Port, choice: Iterable[int], taken: dict[int, list[HostPort]]
 ) -> tuple[Port, socket.socket | None]:
     def is_taken(candidate: Port) -> bool:
-        return any(other.collides(in_kernel(candidate)) for other in taken.get(candidate.host_port, ()))
+        return any(other.collides(to_host_port(candidate)) for other in taken.get(candidate.host_port, ()))
 
     failure = EngineError()
     for number in choice:
         candidate = replace(port, host_port=number)
         try:
             if is_taken(candidate):
-                raise Taken(candidate)
+                raise PortAllocated(candidate)
             if port.protocol == "sctp" and number:
                 return candidate, None
             bound = _bind(candidate)
@@ -147,7 +149,7 @@ def _first_free(
             if not is_taken(candidate):
                 return candidate, bound
             bound.close()
-            raise Taken(candidate)
+            raise PortAllocated(candidate)
         except EngineError as err:
             failure = err
     raise failure

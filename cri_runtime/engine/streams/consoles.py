@@ -10,10 +10,10 @@ from collections.abc import AsyncIterator, Collection
 from contextlib import asynccontextmanager
 
 from cri_runtime.engine.containers.record import Container
-from cri_runtime.engine.errors import FAILURES
+from cri_runtime.engine.errors import EXPECTED_ERRORS
 from cri_runtime.engine.runtime import Runtime
-from cri_runtime.engine.streams.links import AT_ONCE, linked
-from cri_runtime.engine.streams.taps import Client, Tap, first, pass_input
+from cri_runtime.engine.streams.links import AT_ONCE, open_connection
+from cri_runtime.engine.streams.taps import Client, OutputBuffer, forward_input, race
 from knarr.streams.transport import in_background
 from protos.cri import runtime_pb2 as cri
 
@@ -30,7 +30,7 @@ class Console:
         self._runtime, self._container = runtime, container
         self._tty = container.config["Tty"]
         self._cri_id = ""  # empty until the run begins
-        self._buffers: list[Tap] = []
+        self._buffers: list[OutputBuffer] = []
         self._feed: asyncio.Task[None] | None = None
         self._opened, self._unused = asyncio.Event(), asyncio.Event()  # of that task
         self._running = asyncio.Event()
@@ -69,12 +69,12 @@ class Console:
     # --- clients
 
     @asynccontextmanager
-    async def tapped(self, streams: Collection[int]) -> AsyncIterator[Tap]:
+    async def subscribe_output(self, streams: Collection[int]) -> AsyncIterator[OutputBuffer]:
         """Buffer all output from now until the container exits."""
-        self._buffers.append(tap := Tap(streams))
+        self._buffers.append(tap := OutputBuffer(streams))
         try:
             if self._cri_id and not (self._running.is_set() or self._is_open):  # too late to attach before the start
-                await first(self._running.wait(), self.ended.wait())
+                await race(self._running.wait(), self.ended.wait())
             if self._cri_id and not self.ended.is_set():
                 self._open()
                 await self._opened.wait()
@@ -97,24 +97,24 @@ class Console:
         return is_detached
 
     async def _deliver_input(self, client: Client, keys: bytes) -> bool | None:
-        await first(self._running.wait(), self.ended.wait())
+        await race(self._running.wait(), self.ended.wait())
         if self.ended.is_set():
             return None
         request = cri.AttachRequest(container_id=self._cri_id, stdin=True, tty=self._tty)
         try:
-            async with linked((await self._runtime.cri.Attach(request)).url) as link:
-                is_detached = await pass_input(client, link, keys if self._tty else b"")
+            async with open_connection((await self._runtime.cri.Attach(request)).url) as link:
+                is_detached = await forward_input(client, link, keys if self._tty else b"")
                 await link.close_input()
                 await link.finish()
                 return is_detached
-        except FAILURES:
+        except EXPECTED_ERRORS:
             return None
 
     async def resize(self, width: int, height: int) -> None:
         """Set the size of the running container's terminal, if it has one. Raises CallFailed, EngineError."""
         if self._tty:
             request = cri.AttachRequest(container_id=self._container.cri_id, stdout=True, tty=True)
-            async with linked((await self._runtime.cri.Attach(request)).url) as link:
+            async with open_connection((await self._runtime.cri.Attach(request)).url) as link:
                 await link.resize(width, height)
                 await link.finish()
 
@@ -135,9 +135,9 @@ class Console:
         try:
             url = (await self._runtime.cri.Attach(request, metadata=[AT_ONCE])).url
             opened.set()
-            async with linked(url) as link:
-                await first(self._copy(link.output(), unused), unused.wait())
-        except FAILURES as err:
+            async with open_connection(url) as link:
+                await race(self._copy(link.output(), unused), unused.wait())
+        except EXPECTED_ERRORS as err:
             log.debug("cannot attach", extra={"container": self._container.id[:12], "cause": str(err)})
         finally:
             opened.set()

@@ -10,11 +10,11 @@ from typing import Any
 
 from cri_runtime.engine.containers.lifecycle import Lifecycle
 from cri_runtime.engine.containers.record import Container
-from cri_runtime.engine.errors import FAILURES, BadRequest, Conflict, NotFound, worded
+from cri_runtime.engine.errors import EXPECTED_ERRORS, BadRequest, Conflict, NotFound, to_engine_error
 from cri_runtime.engine.runtime import Runtime
-from cri_runtime.engine.shapes import NoAction, Words, conform
-from cri_runtime.engine.streams.links import AT_ONCE, Link, linked
-from cri_runtime.engine.streams.taps import Client, Tap, first, parse_keys, pass_input
+from cri_runtime.engine.shapes import NoAction, StringOrList, conform
+from cri_runtime.engine.streams.links import AT_ONCE, StreamConnection, open_connection
+from cri_runtime.engine.streams.taps import Client, OutputBuffer, forward_input, parse_keys, race
 from knarr.streams.channels import STDERR, STDOUT
 from knarr.streams.transport import in_background
 from protos.cri import runtime_pb2 as cri
@@ -22,15 +22,15 @@ from protos.cri import runtime_pb2 as cri
 CONFIG = {
     **dict.fromkeys(("AttachStdin", "AttachStdout", "AttachStderr", "Tty", "Privileged"), bool),
     **dict.fromkeys(("User", "WorkingDir", "DetachKeys"), str),
-    "Cmd": Words,
+    "Cmd": StringOrList,
     "Env": [str],
     "ConsoleSize": [int],
     **dict.fromkeys(("Container", "Detach"), NoAction),  # the path and the start request also carry them
 }
 """The schema of Docker's ExecConfig."""
-KEPT_S = 300.0
+RETENTION_S = 300.0
 """How long an exec instance is kept after it has exited, or if it is never started."""
-RESIZE_PATIENCE_S = 10.0
+RESIZE_TIMEOUT_S = 10.0
 OPTIONS_BYTES_MAX = 6000
 """The options are sent as gRPC metadata, and oversized metadata closes the connection to the runtime."""
 NOT_FOUND, CANNOT_INVOKE, LOST = 127, 126, 255
@@ -49,7 +49,7 @@ class Exec:
     """Why it could not be run."""
     task: asyncio.Task[None] | None = None
     """The task that runs it. Cancelling it kills a command that was started without ``stays``."""
-    link: Link | None = None
+    link: StreamConnection | None = None
     begun: asyncio.Event = field(default_factory=asyncio.Event)
     """Set when it has started or failed to start."""
     used_at: float = field(default_factory=time.monotonic)
@@ -85,7 +85,7 @@ class Exec:
     async def resize(self, width: int, height: int) -> None:
         """Set the size of its terminal. Waits for the start, because clients resize concurrently. Raises Conflict."""
         with suppress(TimeoutError):
-            await asyncio.wait_for(self.begun.wait(), RESIZE_PATIENCE_S)
+            await asyncio.wait_for(self.begun.wait(), RESIZE_TIMEOUT_S)
         if self.link is None:
             raise Conflict(f"exec {self.id} is not running")
         await self.link.resize(width, height)
@@ -120,12 +120,12 @@ class Execs:
             raise BadRequest("No exec command specified")
         _require_runnable(container)
         parse_keys(config["DetachKeys"])
-        if len(json.dumps(_differences(config))) > OPTIONS_BYTES_MAX:
+        if len(json.dumps(_overrides(config))) > OPTIONS_BYTES_MAX:
             raise BadRequest(f"User and WorkingDir of an exec must have fewer than {OPTIONS_BYTES_MAX} bytes")
         self._sweep()
         command = Exec(container, config)
         self._execs[command.id] = command
-        self.publish(command, f"exec_create: {_line(command)}")
+        self.publish(command, f"exec_create: {_command_line(command)}")
         return command
 
     def find(self, id: str) -> Exec:
@@ -144,13 +144,13 @@ class Execs:
         self.forget(*(command for command in self._execs.values() if command.container is container))
 
     def _sweep(self) -> None:
-        if (now := time.monotonic()) - self._swept_at > KEPT_S / 10:
+        if (now := time.monotonic()) - self._swept_at > RETENTION_S / 10:
             self._swept_at = now
             self.forget(
                 *(
                     command
                     for command in self._execs.values()
-                    if not command.is_running and now - command.used_at > KEPT_S
+                    if not command.is_running and now - command.used_at > RETENTION_S
                 )
             )
 
@@ -158,7 +158,7 @@ class Execs:
         """Publish an event of the command's container."""
         self._containers.announce(command.container, action, execID=command.id, **attributes)
 
-    def start(self, command: Exec, tap: Tap | None, stays: bool = True) -> asyncio.Task[None]:
+    def start(self, command: Exec, tap: OutputBuffer | None, stays: bool = True) -> asyncio.Task[None]:
         """Run a command and send its output to ``tap``, or detach it if that is None.
 
         With ``stays``, the command outlives the engine. Raises Conflict; later errors are in ``command.failure``.
@@ -167,11 +167,11 @@ class Execs:
             state = "is already running" if command.is_running else "has already run"
             raise Conflict(f"exec command {command.id} {state}")
         _require_runnable(command.container)
-        self.publish(command, f"exec_start: {_line(command)}")
+        self.publish(command, f"exec_start: {_command_line(command)}")
         command.task = asyncio.create_task(self._run(command, tap, stays), name="exec")
         return command.task
 
-    async def serve(self, command: Exec, tap: Tap, client: Client) -> None:
+    async def serve(self, command: Exec, tap: OutputBuffer, client: Client) -> None:
         """Attach a client to a started command, until the command exits or the client disconnects or detaches.
 
         As in Docker, a start error is sent as the command's output. The client's input is delivered even if the client
@@ -179,7 +179,7 @@ class Execs:
         """
         delivery = in_background(_deliver_input(command, client))
         try:
-            await first(tap.pour(client), self._listen(command, client, delivery))
+            await race(tap.pour(client), self._listen(command, client, delivery))
         finally:
             tap.end()  # the command may not read its input until its output is consumed
         if command.failure:
@@ -190,12 +190,12 @@ class Execs:
             return self.publish(command, "exec_detach")
         return await client.gone()
 
-    async def _run(self, command: Exec, tap: Tap | None, stays: bool) -> None:
+    async def _run(self, command: Exec, tap: OutputBuffer | None, stays: bool) -> None:
         code = LOST
         try:
             code = await self._execute(command, tap, stays)
-        except FAILURES as err:
-            command.failure, code = failure_of(command.config, str(worded(err)), bool(command.pid))
+        except EXPECTED_ERRORS as err:
+            command.failure, code = failure_of(command.config, str(to_engine_error(err)), bool(command.pid))
         finally:
             command.exit_code, command.link, command.used_at = code, None, time.monotonic()
             command.begun.set()
@@ -203,19 +203,19 @@ class Execs:
             if tap is not None:
                 tap.end()
 
-    async def _execute(self, command: Exec, tap: Tap | None, stays: bool) -> int:
+    async def _execute(self, command: Exec, tap: OutputBuffer | None, stays: bool) -> int:
         config, tty = command.config, command.config["Tty"]
         streams = command.streams if tap is not None else []
         has_input = tap is not None and config["AttachStdin"]
         request = cri.ExecRequest(container_id=command.container.cri_id, cmd=[*_env(config), *config["Cmd"]], tty=tty)
         request.stdout, request.stderr = tty or STDOUT in streams, not tty and STDERR in streams
         request.stdin = has_input or not (request.stdout or request.stderr)  # CRI requires at least one stream
-        metadata = [AT_ONCE, ("knarr-exec", json.dumps({**_differences(config), "stays": stays}))]
+        metadata = [AT_ONCE, ("knarr-exec", json.dumps({**_overrides(config), "stays": stays}))]
         if tty and len(size := config["ConsoleSize"] or []) == 2:
             metadata.append(("knarr-terminal-size", f"{size[1]}x{size[0]}"))
         url, _, pid = (await self._runtime.cri.Exec(request, metadata=metadata)).url.partition("#")
         command.pid = int(pid or 0)
-        async with linked(url) as link:
+        async with open_connection(url) as link:
             command.link = link
             command.begun.set()
             if request.stdin and not has_input:
@@ -232,7 +232,7 @@ async def _deliver_input(command: Exec, client: Client) -> bool:
     config, link = command.config, command.link
     if link is None or not config["AttachStdin"]:
         return False
-    has_detached = await pass_input(client, link, parse_keys(config["DetachKeys"]) if config["Tty"] else b"")
+    has_detached = await forward_input(client, link, parse_keys(config["DetachKeys"]) if config["Tty"] else b"")
     await link.close_input()
     return has_detached
 
@@ -272,7 +272,7 @@ def failure_of(config: dict[str, Any], cause: str, has_run: bool) -> tuple[str, 
     return f"OCI runtime exec failed: exec failed: unable to start container process: {cause}", code
 
 
-def _differences(config: dict[str, Any]) -> dict[str, Any]:
+def _overrides(config: dict[str, Any]) -> dict[str, Any]:
     """Pure: the options in which a command differs from the container's main process. CRI has no fields for them."""
     options = {"user": config["User"], "cwd": config["WorkingDir"], "privileged": config["Privileged"]}
     options["env_words"] = len(_env(config))
@@ -283,6 +283,6 @@ def _env(config: dict[str, Any]) -> list[str]:
     return [entry for entry in config["Env"] or () if "=" in entry]
 
 
-def _line(command: Exec) -> str:
+def _command_line(command: Exec) -> str:
     program, *arguments = command.config["Cmd"]
     return f"{program} {' '.join(arguments)}"

@@ -12,14 +12,14 @@ from functools import partial
 from pathlib import Path
 from typing import Any, BinaryIO, TypeVar
 
-from cri_runtime.engine.containers.attempts import part_of_volume
+from cri_runtime.engine.containers.attempts import resolve_subpath
 from cri_runtime.engine.containers.record import Container
 from cri_runtime.engine.containers.views import timestamp
 from cri_runtime.engine.errors import BadRequest, EngineError, NotFound
 from cri_runtime.engine.runtime import Runtime
-from cri_runtime.engine.streams.roots import Bind, merged, root_of_running
+from cri_runtime.engine.streams.roots import Bind, mount_root, root_of_running
 from cri_runtime.engine.volumes import Volumes
-from cri_runtime.finishing import to_its_end
+from cri_runtime.finishing import shielded
 from cri_runtime.images.errors import UnsafeLayer
 from cri_runtime.images.tree import Rel, resolve, split
 from knarr.linux.archives import BadArchive, pack, unpack
@@ -82,10 +82,10 @@ class Files:
             if mount.kind == "volume":
                 volume = await self._volumes.mount(mount.name, holder := f"{container.id}-files")
                 stack.push_async_callback(self._volumes.unmount, mount.name, holder)
-                source = part_of_volume(Path(volume), mount.subpath)
+                source = resolve_subpath(Path(volume), mount.subpath)
             if mount.kind != "tmpfs" and source.exists():
                 binds.append((str(source), mount.target, mount.readonly))
-        return await _open_tree(stack, merged(spec, binds, writable=not container.host["ReadonlyRootfs"]))
+        return await _open_tree(stack, mount_root(spec, binds, writable=not container.host["ReadonlyRootfs"]))
 
     async def put(self, container: Container, path: str, archive: BinaryIO, as_user: bool, replace: bool) -> None:
         """Extract an archive into the directory ``path``. Raises EngineError, OSError.
@@ -95,7 +95,7 @@ class Files:
         async with self.root_of(container, durable=True) as root:
             stat_of(container, root, path)
             try:
-                with Held(openat2(root, cleaned(path), os.O_PATH | os.O_DIRECTORY)) as directory:
+                with Held(openat2(root, clean_path(path), os.O_PATH | os.O_DIRECTORY)) as directory:
                     if os.fstatvfs(directory).f_flag & os.ST_RDONLY:
                         is_root = os.fstat(directory).st_dev == os.fstat(root).st_dev
                         raise BadRequest(f"{'container rootfs' if is_root else 'mounted volume'} is marked read-only")
@@ -103,7 +103,7 @@ class Files:
                 raise BadRequest("extraction point is not a directory") from None
             owner = await self._user_of(container) if as_user and container.config["User"] else None
             try:
-                await _in_thread(lambda: unpack(root, cleaned(path), archive, owner, replace, durable=True))
+                await _in_thread(lambda: unpack(root, clean_path(path), archive, owner, replace, durable=True))
             except BadArchive as err:
                 raise BadRequest(str(err)) from None
 
@@ -116,7 +116,7 @@ class Files:
         """The container's root without its mounts, read-only. Raises CallFailed, OSError."""
         async with AsyncExitStack() as stack:
             async with container.lock:
-                root = await _open_tree(stack, merged(await self._runtime.spec(container.cri_id)))
+                root = await _open_tree(stack, mount_root(await self._runtime.spec(container.cri_id)))
             yield root
 
     async def changes(self, container: Container) -> list[dict[str, Any]]:
@@ -126,7 +126,7 @@ class Files:
         return [{"Path": path, "Kind": KINDS.index(kind)} for kind, path in changes]
 
 
-async def packed(root: int, path: str, name: str) -> AsyncGenerator[bytes, None]:
+async def stream_archive(root: int, path: str, name: str) -> AsyncGenerator[bytes, None]:
     """The chunks of :func:`pack`, read in a thread. Close it before ``root``."""
     with closing(pack(root, path, name)) as chunks:
         while chunk := await _in_thread(lambda: next(chunks, b"")):
@@ -141,10 +141,10 @@ async def _open_tree(stack: AsyncExitStack, tree: AbstractContextManager[int]) -
 
 async def _in_thread(work: Callable[[], T]) -> T:
     """Wait for the thread even when cancelled: the caller would close descriptors that it still uses."""
-    return await to_its_end(asyncio.to_thread(work))
+    return await shielded(asyncio.to_thread(work))
 
 
-def cleaned(path: str) -> str:
+def clean_path(path: str) -> str:
     """Pure: normalize a client's path to an absolute one. A trailing / or /. is significant, so it is kept."""
     plain = "/" + posixpath.normpath(f"/{path}").lstrip("/")
     ending = "/." if path.rstrip("/").rpartition("/")[2] == "." else "/" if path.endswith("/") else ""
@@ -155,7 +155,7 @@ def stat_of(container: Container, root: int, path: str) -> dict[str, Any]:
     """Docker's PathStat of a client's path. Raises EngineError."""
     if not path or "\0" in path:
         raise BadRequest("bad parameter: path cannot be empty or contain a null byte")
-    full_path = cleaned(path)
+    full_path = clean_path(path)
     try:
         with Held(openat2(root, full_path, os.O_PATH | os.O_NOFOLLOW)) as fd:
             info = os.fstat(fd)

@@ -10,7 +10,7 @@ from cri_runtime.engine.errors import EngineError
 from knarr.streams import status
 from knarr.streams.channels import CLOSE, ERROR, RESIZE, STDERR, STDIN, STDOUT, V4, V5
 from knarr.streams.websocket.connection import WebSocket
-from knarr.streams.websocket.opening import Refused, connect
+from knarr.streams.websocket.opening import UpgradeRefused, connect
 
 AT_ONCE = ("knarr-at-once", "true")
 """Metadata that makes knarr's runtime open the streams during the call (``pod/extensions.py``)."""
@@ -18,7 +18,7 @@ KEEP_ALIVE_S = 3600.0
 """Runtimes close a stream that has been idle for four hours."""
 
 
-class Link:
+class StreamConnection:
     """The streams of one process. Data sent after the connection closes is dropped; the output reports the close."""
 
     def __init__(self, socket: WebSocket) -> None:
@@ -70,7 +70,7 @@ class Link:
 
 
 @asynccontextmanager
-async def linked(url: str) -> AsyncIterator[Link]:
+async def open_connection(url: str) -> AsyncIterator[StreamConnection]:
     """Connect to a URL that Exec or Attach has returned. Raises EngineError, ConnectionError."""
     tls = None
     if url.startswith("https:"):  # the runtime itself provided the URL, and CRI specifies no CA for it
@@ -78,11 +78,11 @@ async def linked(url: str) -> AsyncIterator[Link]:
         tls.check_hostname, tls.verify_mode = False, ssl.CERT_NONE
     try:
         async with connect(url, (V5, V4), tls, "localhost") as socket:
-            link = Link(socket)
+            link = StreamConnection(socket)
             alive = asyncio.create_task(link.keep_alive())
             try:
                 yield link
             finally:
                 alive.cancel()
-    except Refused as err:
+    except UpgradeRefused as err:
         raise EngineError(f"the runtime refused a stream: {err}") from err

@@ -12,8 +12,8 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import quote_plus
 
-from cri_runtime.engine.filters import is_in
-from cri_runtime.engine.streams.taps import first
+from cri_runtime.engine.filters import regex_search
+from cri_runtime.engine.streams.taps import race
 from knarr.crilog import Entry, parse
 from knarr.linux.libc import syscall
 from knarr.logreader import LogReader
@@ -34,13 +34,13 @@ def details_of(options: dict[str, str], labels: dict[str, str], env: list[str]) 
     for kind, values in (("labels", labels), ("env", variables)):
         names, pattern = options.get(kind, "").split(","), options.get(f"{kind}-regex")
         details |= {
-            name: value for name, value in values.items() if name in names or (pattern and is_in(pattern, name))
+            name: value for name, value in values.items() if name in names or (pattern and regex_search(pattern, name))
         }
     return ",".join(f"{quote_plus(name)}={quote_plus(value)}" for name, value in sorted(details.items()))
 
 
 @dataclass(frozen=True)
-class Wanted:
+class LogOptions:
     """Which entries a client requests, and in which format."""
 
     streams: Collection[int]
@@ -71,7 +71,7 @@ def _nanoseconds(stamp: str) -> int:
 
 
 async def read_log(
-    path: Path, options: Wanted, ended: asyncio.Event | None = None
+    path: Path, options: LogOptions, ended: asyncio.Event | None = None
 ) -> AsyncGenerator[list[tuple[int, bytes]], None]:
     """Yield the entries of a log as (stream, bytes), in batches that may be empty.
 
@@ -100,7 +100,7 @@ async def read_log(
             yield batch
             if is_last or not (ended and changed):
                 return
-            await first(changed(), ended.wait(), asyncio.sleep(min(remaining_s, 3600)))
+            await race(changed(), ended.wait(), asyncio.sleep(min(remaining_s, 3600)))
 
 
 @contextmanager

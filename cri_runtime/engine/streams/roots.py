@@ -38,19 +38,19 @@ async def root_of_running(runtime: Runtime, cri_id: str) -> AsyncIterator[int | 
 
 
 @contextmanager
-def merged(spec: dict[str, Any], binds: Sequence[Bind] = (), writable: bool = False) -> Iterator[int]:
+def mount_root(spec: dict[str, Any], binds: Sequence[Bind] = (), writable: bool = False) -> Iterator[int]:
     """Mount the layers of ``spec`` as one tree, with ``binds`` in it. Raises OSError.
 
     While the container is running, only a read-only tree without binds may be opened.
     """
     with ExitStack() as stack:
         with ThreadPoolExecutor(1, "root") as thread:  # a dedicated thread, because it unshares its mount namespace
-            root = thread.submit(stack.enter_context, _mounted(spec, binds, writable)).result()
+            root = thread.submit(stack.enter_context, _mount_privately(spec, binds, writable)).result()
         yield root
 
 
 @contextmanager
-def _mounted(spec: dict[str, Any], binds: Sequence[Bind], writable: bool) -> Iterator[int]:
+def _mount_privately(spec: dict[str, Any], binds: Sequence[Bind], writable: bool) -> Iterator[int]:
     """Mount the tree in a private namespace of the calling thread, so it is invisible and a crash leaves no mount."""
     scratch = Path(tempfile.mkdtemp(prefix="view-", dir=Path(spec["upper"]).parent))  # overlayfs needs one disk
     try:
@@ -89,7 +89,7 @@ def fill_volumes(spec: dict[str, Any], volumes: Sequence[tuple[str, str]]) -> No
 
     ``volumes`` holds pairs of (target, host directory). Raises OSError.
     """
-    with merged(spec) as root:
+    with mount_root(spec) as root:
         for target, source in volumes:
             _fill(root, target, source)
 

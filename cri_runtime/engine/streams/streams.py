@@ -16,15 +16,15 @@ from cri_runtime.engine.streams import usage
 from cri_runtime.engine.streams.consoles import Console
 from cri_runtime.engine.streams.execs import Execs, require_running
 from cri_runtime.engine.streams.files import Files
-from cri_runtime.engine.streams.logs import Wanted, read_log
-from cri_runtime.engine.streams.taps import Client, Tap, first
+from cri_runtime.engine.streams.logs import LogOptions, read_log
+from cri_runtime.engine.streams.taps import Client, OutputBuffer, race
 from cri_runtime.engine.volumes import Volumes
 
 SAMPLE_S = 1.0
 
 
 @dataclass(frozen=True)
-class Attach:
+class AttachOptions:
     """The options of an attach request."""
 
     outputs: Collection[int]
@@ -71,7 +71,7 @@ class Streams:
 
     @asynccontextmanager
     async def attached(
-        self, container: Container, options: Attach
+        self, container: Container, options: AttachOptions
     ) -> AsyncIterator[Callable[[Client], Awaitable[None]]]:
         """Start buffering a container's output, and yield the function that serves the client.
 
@@ -83,12 +83,12 @@ class Streams:
             raise Conflict(f"container {container.id} is restarting, wait until the container is running")
         console = self._console(container)
         async with AsyncExitStack() as stack:
-            tap = await stack.enter_async_context(console.tapped(options.outputs)) if options.stream else None
+            tap = await stack.enter_async_context(console.subscribe_output(options.outputs)) if options.stream else None
             self._containers.announce(container, "attach")
             yield partial(self._serve, container, options, console, tap)
 
     async def _serve(
-        self, container: Container, options: Attach, console: Console, tap: Tap | None, client: Client
+        self, container: Container, options: AttachOptions, console: Console, tap: OutputBuffer | None, client: Client
     ) -> None:
         async def listen() -> None:
             config = container.config
@@ -100,12 +100,12 @@ class Streams:
             return await client.gone()
 
         if options.logs:
-            async with aclosing(read_log(container.log_path, Wanted(options.outputs))) as batches:
+            async with aclosing(read_log(container.log_path, LogOptions(options.outputs))) as batches:
                 async for batch in batches:
                     for stream, data in batch:
                         await client.write(stream, data)
         if tap is not None:
-            await first(tap.pour(client), listen())
+            await race(tap.pour(client), listen())
 
     async def resize(self, container: Container, width: int, height: int) -> None:
         """Set the size of a container's terminal."""
@@ -114,7 +114,7 @@ class Streams:
         self._containers.announce(container, "resize", height=str(height), width=str(width))
 
     def log_of(
-        self, container: Container, options: Wanted, follow: bool
+        self, container: Container, options: LogOptions, follow: bool
     ) -> AsyncGenerator[list[tuple[int, bytes]], None]:
         """See :func:`read_log`. Following stops when the current run exits."""
         if container.host["LogConfig"]["Type"] == "none":

@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator, Collection, Coroutine
 from typing import Any, Protocol
 
 from cri_runtime.engine.errors import BadRequest
-from cri_runtime.engine.streams.links import Link
+from cri_runtime.engine.streams.links import StreamConnection
 
 BACKLOG_BYTES = 256 << 10
 """The process is blocked while a client lags by more than this."""
@@ -27,7 +27,7 @@ class Client(Protocol):
         """Wait until the client has closed both halves of the connection."""
 
 
-class Tap:
+class OutputBuffer:
     """The output of ``streams`` that one reader has not consumed yet."""
 
     def __init__(self, streams: Collection[int]) -> None:
@@ -78,7 +78,7 @@ class Tap:
             await client.write(stream, data)
 
 
-async def first(*coroutines: Coroutine[Any, Any, Any]) -> None:
+async def race(*coroutines: Coroutine[Any, Any, Any]) -> None:
     """Run coroutines until the first one finishes, and raise its error if any. The others are cancelled."""
     tasks = [asyncio.create_task(work) for work in coroutines]
     try:
@@ -90,7 +90,7 @@ async def first(*coroutines: Coroutine[Any, Any, Any]) -> None:
         await asyncio.gather(*tasks, return_exceptions=True)
 
 
-async def pass_input(client: Client, link: Link, keys: bytes) -> bool:
+async def forward_input(client: Client, link: StreamConnection, keys: bytes) -> bool:
     """Forward a client's input until EOF or the detach ``keys``. Return whether the client detached."""
     watcher = DetachKeys(keys)
     while chunk := await client.read():

@@ -57,7 +57,7 @@ class Libraries:
         for path in objects:
             search.load(os.path.realpath(path), path, ())
         for name in extra:
-            search.want_optional(name)
+            search.load_optional(name)
         return Closure(frozenset(search.paths), tuple(search.missing), search.used_cache)
 
     def find(self, name: str, loader: Elf, directories: Iterable[str]) -> tuple[str, bool] | None:
@@ -114,7 +114,7 @@ class _Search:
         self.used_cache |= library[1]
         self.load(os.path.realpath(library[0]), library[0], rpath)
 
-    def want_optional(self, name: str) -> None:
+    def load_optional(self, name: str) -> None:
         """Add a library if the host has it."""
         library = self._libraries.find(name, self._first, ()) if self._first else None
         if library is not None:

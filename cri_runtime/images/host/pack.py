@@ -15,10 +15,10 @@ from cri_runtime.images.host.programs import (
     DEFAULT_PATH,
     Program,
     applets_of,
-    ask_python,
     find_program,
     interpreter_of,
     is_python,
+    query_python,
 )
 from cri_runtime.images.host.python import add_python
 from cri_runtime.images.image import Image
@@ -95,7 +95,7 @@ class _Packer:
         """
         path = program.path
         if is_python(program):
-            home = ask_python(program, self._search)
+            home = query_python(program, self._search)
             path = home.program
             self.add_objects([*add_python(self.layout, home, self._libraries)], strict=False)
         self.add_objects([path])

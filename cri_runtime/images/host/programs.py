@@ -57,7 +57,7 @@ def is_python(program: Program) -> bool:
     return _PYTHON.match(program.name) is not None
 
 
-def ask_python(program: Program, search: str) -> PythonHome:
+def query_python(program: Program, search: str) -> PythonHome:
     """Run the interpreter to find its real paths: it may be a venv's link or a version manager's shim.
 
     It runs isolated from the environment and from installed packages. Raises HostProgramError.

@@ -32,19 +32,19 @@ def add_python(layout: Layout, home: PythonHome, libraries: Libraries) -> Iterat
     Extension modules that cannot be loaded on this host are omitted. Compiled modules are included if they match the
     interpreter; otherwise every container would compile the modules again at each start.
     """
-    for directory in (home.library, *_outside(home)):
-        for path in layout.add_tree(directory, lambda parent, name: _wanted(parent, name, home, libraries)):
+    for directory in (home.library, *_extra_directories(home)):
+        for path in layout.add_tree(directory, lambda parent, name: _should_include(parent, name, home, libraries)):
             if path.endswith(".so"):
                 yield path
 
 
-def _outside(home: PythonHome) -> list[str]:
+def _extra_directories(home: PythonHome) -> list[str]:
     """Directories of the module path outside the standard library (Fedora has another libdir)."""
     inside = (home.library, home.library.rstrip("/") + "/")
     return [p for p in home.search_path if p != inside[0] and not p.startswith(inside[1]) and Path(p).is_dir()]
 
 
-def _wanted(directory: str, name: str, home: PythonHome, libraries: Libraries) -> bool:
+def _should_include(directory: str, name: str, home: PythonHome, libraries: Libraries) -> bool:
     if name in _EXCLUDED or name.startswith(_EXCLUDED_PREFIXES) or name.endswith((".a", ".exe")):
         return False
     if directory.endswith("/__pycache__"):

@@ -4,14 +4,14 @@ import asyncio
 import socket
 from collections.abc import Awaitable, Callable
 
-from knarr.streams.forwarding import Give, Take
+from knarr.streams.forwarding import Receive, Send
 from knarr.streams.transport import READ_BYTES
 
 Dialer = Callable[[int], Awaitable[socket.socket]]
 """Connects to a port inside the pod. Raises OSError; the client sees its text."""
 
 
-async def carry(dial: Dialer, port: int, take: Take, give: Give) -> None:
+async def relay_connection(dial: Dialer, port: int, take: Receive, give: Send) -> None:
     """Open a connection and relay both directions until the pod closes it. If the client closes first, half-close it.
 
     Raises OSError.
@@ -19,7 +19,7 @@ async def carry(dial: Dialer, port: int, take: Take, give: Give) -> None:
     connection = await dial(port)
     connection.setblocking(False)
     reader, writer = await asyncio.open_connection(sock=connection)
-    inward = asyncio.create_task(_inward(writer, take), name="forward-inward")
+    inward = asyncio.create_task(_copy_to_pod(writer, take), name="forward-inward")
     try:
         while chunk := await reader.read(READ_BYTES):
             await give(chunk)
@@ -29,7 +29,7 @@ async def carry(dial: Dialer, port: int, take: Take, give: Give) -> None:
         writer.close()
 
 
-async def _inward(writer: asyncio.StreamWriter, take: Take) -> None:
+async def _copy_to_pod(writer: asyncio.StreamWriter, take: Receive) -> None:
     while chunk := await take():
         writer.write(chunk)
         await writer.drain()

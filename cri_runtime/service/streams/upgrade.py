@@ -9,7 +9,7 @@ from functools import partial
 
 from cri_runtime.pod.errors import PodError
 from cri_runtime.service.streams.http import Request, response
-from cri_runtime.service.streams.port_forward import Dialer, carry
+from cri_runtime.service.streams.port_forward import Dialer, relay_connection
 from cri_runtime.service.streams.remote_command import Channels, serve_session
 from cri_runtime.service.streams.spdy_channels import accept_channels
 from cri_runtime.session import Session
@@ -101,7 +101,7 @@ class Connection:
         """Upgrade the connection, and relay port-forward connections."""
         if not self._wants_websocket():
             if self._upgrade_to_spdy([PORT_FORWARD]):
-                await SpdyForwarder(SpdyLink(self._raw()), partial(carry, forward.dial)).serve()
+                await SpdyForwarder(SpdyLink(self._raw()), partial(relay_connection, forward.dial)).serve()
             return
         offered = self.request.values("sec-websocket-protocol")
         chosen = channels.choose(offered, [TUNNEL, *channels.PROTOCOLS])
@@ -109,12 +109,16 @@ class Connection:
             return self._refuse_protocols(offered, [TUNNEL, *channels.PROTOCOLS])
         if chosen == TUNNEL:
             websocket = self._upgrade_to_websocket(chosen)
-            return await SpdyForwarder(SpdyLink(MessageStream(websocket)), partial(carry, forward.dial)).serve()
+            return await SpdyForwarder(
+                SpdyLink(MessageStream(websocket)), partial(relay_connection, forward.dial)
+            ).serve()
         if not forward.ports:
             return self.answer(400, body="a port-forward over WebSocket channels needs ports in its rpc\n")
         protocol = channels.PROTOCOLS.get(chosen or "", ChannelProtocol(1))
         websocket = self._upgrade_to_websocket(chosen)
-        return await ChannelForwarder(websocket, protocol, forward.ports, partial(carry, forward.dial)).serve()
+        return await ChannelForwarder(
+            websocket, protocol, forward.ports, partial(relay_connection, forward.dial)
+        ).serve()
 
     async def _command_channels(self, command: Command) -> Channels | None:
         if self._wants_websocket():

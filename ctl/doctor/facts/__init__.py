@@ -5,11 +5,11 @@ Tests pass an object with fake facts to a check instead.
 
 from ctl.doctor.facts.cluster import Certificate, Cluster
 from ctl.doctor.facts.disk import Disk, DiskAndClock
-from ctl.doctor.facts.kernel import LOGIND, PROC, SYS, Groups
+from ctl.doctor.facts.kernel import LOGIND, PROC, SYS, Cgroups
 from ctl.doctor.facts.limits import Limits
 from ctl.doctor.facts.network import CNI, Network
-from ctl.doctor.facts.parsing import Mount, Unseen, mount_of, parse_config, parse_mounts
-from ctl.doctor.facts.place import Place
+from ctl.doctor.facts.parsing import FactUnavailable, Mount, mount_of, parse_config, parse_mounts
+from ctl.doctor.facts.place import Platform
 
 __all__ = [
     "CNI",
@@ -19,14 +19,14 @@ __all__ = [
     "Certificate",
     "Disk",
     "Facts",
-    "Groups",
+    "Cgroups",
     "Mount",
-    "Unseen",
+    "FactUnavailable",
     "mount_of",
     "parse_config",
     "parse_mounts",
 ]
 
 
-class Facts(Place, DiskAndClock, Limits, Network, Cluster):
+class Facts(Platform, DiskAndClock, Limits, Network, Cluster):
     """The facts about this host. A fact that cannot be read raises OSError or FactUnavailable."""

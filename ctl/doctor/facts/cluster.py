@@ -99,9 +99,9 @@ class Cluster(Program):
     @cached_property
     def exposed_keys(self) -> list[Path]:
         """The keys that other users have permission to access."""
-        from ctl.local.state.pki import exposed
+        from ctl.local.state.pki import find_exposed_keys
 
-        return exposed(self.layout.pki)
+        return find_exposed_keys(self.layout.pki)
 
     @cached_property
     def store_written_s(self) -> float:

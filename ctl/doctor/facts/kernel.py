@@ -9,7 +9,7 @@ from functools import cached_property
 from pathlib import Path
 from typing import NamedTuple
 
-from ctl.doctor.facts.parsing import Mount, Unseen, parse_config, parse_mounts
+from ctl.doctor.facts.parsing import FactUnavailable, Mount, parse_config, parse_mounts
 from ctl.doctor.facts.program import Program
 
 PROC, SYS = Path("/proc"), Path("/proc/sys")
@@ -17,7 +17,7 @@ LOGIND = (Path("/etc/systemd/logind.conf"), Path("/usr/lib/systemd/logind.conf.d
 """Later files take precedence."""
 
 
-class Groups(NamedTuple):
+class Cgroups(NamedTuple):
     """Control groups. ``kind`` is "v1", "v2" or "v1 and v2", or empty if there are none. ``is_root``: whether they are
     the root of the host's hierarchy."""
 
@@ -28,7 +28,7 @@ class Groups(NamedTuple):
     is_read_only: bool = False
 
 
-def number(path: str) -> int:
+def read_sysctl(path: str) -> int:
     """The first number of a file in /proc/sys."""
     return int((SYS / path).read_text().split()[0])
 
@@ -82,7 +82,7 @@ class Kernel(Program):
         for path in (Path(f"/boot/config-{self.release}"), Path("/lib/modules", self.release, "config")):
             with suppress(FileNotFoundError):
                 return parse_config(path.read_text())
-        raise Unseen("the kernel's configuration is neither in /proc/config.gz nor in /boot or /lib/modules")
+        raise FactUnavailable("the kernel's configuration is neither in /proc/config.gz nor in /boot or /lib/modules")
 
     @cached_property
     def namespaces(self) -> frozenset[str]:
@@ -92,7 +92,7 @@ class Kernel(Program):
     @cached_property
     def user_namespaces_max(self) -> int:
         """The limit of user namespaces per user."""
-        return number("user/max_user_namespaces")
+        return read_sysctl("user/max_user_namespaces")
 
     @cached_property
     def has_seccomp(self) -> bool:
@@ -105,18 +105,18 @@ class Kernel(Program):
         return parse_mounts((PROC / "self/mountinfo").read_text(errors="surrogateescape"))
 
     @cached_property
-    def cgroups(self) -> Groups:
+    def cgroups(self) -> Cgroups:
         """The control groups that the runtime will use."""
         v1 = [mount for mount in self.mounts if mount.filesystem == "cgroup"]
         v2 = next((mount for mount in self.mounts if mount.filesystem == "cgroup2"), None)
         if memory := next((mount for mount in v1 if "memory" in mount.options), None):
             controllers = frozenset(option for mount in v1 for option in mount.options)
-            return Groups("v1 and v2" if v2 else "v1", controllers, memory.target, True, _is_read_only(memory))
+            return Cgroups("v1 and v2" if v2 else "v1", controllers, memory.target, True, _is_read_only(memory))
         if v2 is None:
-            return Groups("")
+            return Cgroups("")
         top = Path(v2.target)
         controllers = frozenset((top / "cgroup.controllers").read_text().split())
-        return Groups("v2", controllers, v2.target, not (top / "cgroup.type").exists(), _is_read_only(v2))
+        return Cgroups("v2", controllers, v2.target, not (top / "cgroup.type").exists(), _is_read_only(v2))
 
     @cached_property
     def ends_with_session(self) -> bool:

@@ -8,7 +8,7 @@ from contextlib import suppress
 from functools import cached_property
 from pathlib import Path
 
-from ctl.doctor.facts.kernel import PROC, number
+from ctl.doctor.facts.kernel import PROC, read_sysctl
 from ctl.doctor.facts.program import Program
 
 
@@ -18,12 +18,12 @@ class Limits(Program):
     @cached_property
     def inotify_instances_max(self) -> int:
         """The limit of inotify instances per user."""
-        return number("fs/inotify/max_user_instances")
+        return read_sysctl("fs/inotify/max_user_instances")
 
     @cached_property
     def inotify_watches_max(self) -> int:
         """The limit of inotify watches per user."""
-        return number("fs/inotify/max_user_watches")
+        return read_sysctl("fs/inotify/max_user_watches")
 
     @cached_property
     def inotify_instances_used(self) -> int:
@@ -46,12 +46,12 @@ class Limits(Program):
     @cached_property
     def files_used(self) -> int:
         """The number of open files on the host."""
-        return number("fs/file-nr")
+        return read_sysctl("fs/file-nr")
 
     @cached_property
     def files_max(self) -> int:
         """The host's limit of open files."""
-        return number("fs/file-max")
+        return read_sysctl("fs/file-max")
 
     @cached_property
     def threads_used(self) -> int:
@@ -61,20 +61,20 @@ class Limits(Program):
     @cached_property
     def threads_max(self) -> int:
         """The host's limit of threads."""
-        return min(number("kernel/pid_max"), number("kernel/threads-max"))
+        return min(read_sysctl("kernel/pid_max"), read_sysctl("kernel/threads-max"))
 
     @cached_property
     def conntrack_used(self) -> int:
         """The number of tracked connections."""
         with suppress(FileNotFoundError):
-            return number("net/netfilter/nf_conntrack_count")
+            return read_sysctl("net/netfilter/nf_conntrack_count")
         return 0
 
     @cached_property
     def conntrack_max(self) -> int:
         """The limit of tracked connections; 0 if connection tracking is not active."""
         with suppress(FileNotFoundError):
-            return number("net/netfilter/nf_conntrack_max")
+            return read_sysctl("net/netfilter/nf_conntrack_max")
         return 0
 
     @cached_property

@@ -56,10 +56,10 @@ class Network(Program):
         if os.geteuid() != 0:
             raise PermissionError(errno.EPERM, "the packet filter", "the packet filter")
         is_up = Path("/sys/class/net", self.settings.bridge).exists()
-        return (filters.obstacles if is_up else filters.foreseen_obstacles)(self.settings)
+        return (filters.obstacles if is_up else filters.predict_obstacles)(self.settings)
 
     @cached_property
-    def resolver(self) -> resolver.ForPods:
+    def resolver(self) -> resolver.PodResolvConf:
         """The name servers of pods."""
         return resolver.read_for_pods()
 

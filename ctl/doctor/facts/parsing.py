@@ -5,7 +5,7 @@ from collections.abc import Iterable
 from typing import NamedTuple
 
 
-class Unseen(Exception):
+class FactUnavailable(Exception):
     """A fact cannot be determined; the message has the reason."""
 
 
@@ -32,7 +32,7 @@ def mount_of(path: str, mounts: Iterable[Mount]) -> Mount:
     """The mount that ``path`` is on. Raises FactUnavailable."""
     above = [mount for mount in mounts if mount.target == "/" or f"{path}/".startswith(f"{mount.target}/")]
     if not above:
-        raise Unseen(f"{path} is not on any visible mount")
+        raise FactUnavailable(f"{path} is not on any visible mount")
     # Among mounts with the same target, max takes the first. The caller has sorted them.
     return max(above, key=lambda mount: len(mount.target.rstrip("/")))
 

@@ -11,15 +11,15 @@ from pathlib import Path
 from typing import Any
 
 from ctl.defaults import rootless_user
-from ctl.doctor.facts.kernel import PROC, Kernel, number
-from ctl.doctor.facts.parsing import Unseen
+from ctl.doctor.facts.kernel import PROC, Kernel, read_sysctl
+from ctl.doctor.facts.parsing import FactUnavailable
 from ctl.local.rootless import ids, limits
 from ctl.outside import start as outside
 from knarr.linux.constants import CLONE_NEWUSER
 from knarr.linux.rights import RIGHTS
 
 CONTAINER, CHROOT, USER_NAMESPACE, WSL, PI = "a container", "a chroot", "a user namespace", "WSL", "a Raspberry Pi"
-SWITCHES = {
+USERNS_SYSCTLS = {
     "kernel.apparmor_restrict_unprivileged_userns": 1,
     "kernel.unprivileged_userns_clone": 0,
     "user.max_user_namespaces": 0,
@@ -27,7 +27,7 @@ SWITCHES = {
 """The sysctls that can disable unprivileged user namespaces, each with the value that does."""
 
 
-class Place(Kernel):
+class Platform(Kernel):
     """The platform that the cluster runs on."""
 
     @cached_property
@@ -66,28 +66,28 @@ class Place(Kernel):
         argv = [sys.executable, "-P", "-m", "ctl.doctor.facts.trial"]
         result = subprocess.run(argv, capture_output=True, text=True, check=False)
         if result.returncode:
-            raise Unseen(f"the container test exited with code {result.returncode}")
+            raise FactUnavailable(f"the container test exited with code {result.returncode}")
         step, _, reason = result.stdout.strip().partition("\n")
         return (step, reason) if step else None
 
     @cached_property
-    def closed_switches(self) -> list[str]:
-        """Those of ``SWITCHES`` that deny user namespaces."""
+    def blocking_sysctls(self) -> list[str]:
+        """Those of ``USERNS_SYSCTLS`` that deny user namespaces."""
         closed = []
-        for name, value in SWITCHES.items():
+        for name, value in USERNS_SYSCTLS.items():
             with suppress(OSError):
-                closed += [name] if number(name.replace(".", "/")) == value else []
+                closed += [name] if read_sysctl(name.replace(".", "/")) == value else []
         return closed
 
     @cached_property
-    def has_further_ids(self) -> bool:
+    def has_subordinate_ids(self) -> bool:
         """Whether a rootless cluster has, or would get, subordinate IDs. Raises LabError if newuidmap fails."""
         if self.is_held:
             return bool(self._record.ranges)
-        if ranges := ids.granted():
-            from ctl.local.rootless.entry import HOLDER
+        if ranges := ids.subordinate_ranges():
+            from ctl.local.rootless.entry import KEEPER_SCRIPT
 
-            argv = [sys.executable, "-I", "-S", str(HOLDER), "doctor", str(CLONE_NEWUSER)]
+            argv = [sys.executable, "-I", "-S", str(KEEPER_SCRIPT), "doctor", str(CLONE_NEWUSER)]
             with subprocess.Popen(argv, stdout=subprocess.PIPE) as keeper:
                 try:
                     if keeper.stdout and keeper.stdout.readline() == b"0\n":

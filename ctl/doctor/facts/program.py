@@ -9,9 +9,9 @@ from functools import cached_property
 from pathlib import Path
 
 from ctl.defaults import rootless_user
-from ctl.doctor.facts.parsing import Unseen
+from ctl.doctor.facts.parsing import FactUnavailable
 from ctl.local.state.layout import Layout
-from ctl.local.state.settings import Settings, read_settings, settle
+from ctl.local.state.settings import Settings, read_settings, resolve_settings
 from ctl.sudo import as_typed, with_sudo
 from knarr import ours
 from knarr.linux import compat
@@ -51,7 +51,7 @@ class Program:
         is_isolated = (
             self.user and self.layout.settings.exists() and self.layout.run.exists()
         )  # it has its own addresses
-        return read_settings(self.layout) if is_isolated else settle(self.layout)
+        return read_settings(self.layout) if is_isolated else resolve_settings(self.layout)
 
     @cached_property
     def logs(self) -> Path:
@@ -93,7 +93,7 @@ class Program:
         try:
             needed = [requirement for requirement in metadata.requires("knarr") or () if ";" not in requirement]
         except metadata.PackageNotFoundError as err:
-            raise Unseen("knarr is running without being installed") from err
+            raise FactUnavailable("knarr is running without being installed") from err
         versions = dict.fromkeys(needed, "")
         for requirement in needed:
             with suppress(metadata.PackageNotFoundError):
@@ -103,9 +103,9 @@ class Program:
     @cached_property
     def foreign_packages(self) -> dict[str, str]:
         """The names of knarr's packages that another package shadows, each with that package's path."""
-        return ours.foreign()
+        return ours.find_shadowed()
 
     @cached_property
     def shared_packages(self) -> dict[str, str]:
         """The directories of knarr's packages that another distribution shares, each with its name."""
-        return ours.shared()
+        return ours.find_shared_directories()

@@ -15,27 +15,27 @@ from raftstore.client import Client
 
 OLDEST = (3, 4)
 """The first version with progress notifications for watches, which the API server needs."""
-ANSWER_S = 5.0
+TIMEOUT_S = 5.0
 """How long a member may take to respond, in seconds."""
 
 
-class NoAnswer(LabError):
+class EtcdUnavailable(LabError):
     """etcd is temporarily unavailable."""
 
 
-def client(layout: Layout, settings: Settings, timeout_s: float = ANSWER_S) -> Client:
+def client(layout: Layout, settings: Settings, timeout_s: float = TIMEOUT_S) -> Client:
     """A client that sees the keys of this cluster."""
     urls, tls = store_of(layout, settings)
     return Client(urls, tls, timeout_s, settings.store_prefix.encode())
 
 
-async def answers(layout: Layout, settings: Settings) -> dict[str, pb.StatusResponse | LabError]:
+async def member_statuses(layout: Layout, settings: Settings) -> dict[str, pb.StatusResponse | LabError]:
     """The status of each member of etcd, or its error. Raises LabError if none can be used, or one never will."""
     urls, tls = store_of(layout, settings)
     statuses = dict(zip(urls, await asyncio.gather(*(_status(url, tls) for url in urls)), strict=True))
     failed = [status for status in statuses.values() if isinstance(status, LabError)]
     for error in failed:
-        if len(failed) == len(urls) or not isinstance(error, NoAnswer):
+        if len(failed) == len(urls) or not isinstance(error, EtcdUnavailable):
             raise error
     for url, status in statuses.items():
         if isinstance(status, pb.StatusResponse) and version_of(status.version) < OLDEST:
@@ -47,13 +47,13 @@ async def answers(layout: Layout, settings: Settings) -> dict[str, pb.StatusResp
 async def health(layout: Layout, settings: Settings) -> tuple[bool, str]:
     """Whether etcd can be used, and its version or the error."""
     try:
-        statuses = await answers(layout, settings)
+        statuses = await member_statuses(layout, settings)
         async with client(layout, settings) as etcd:
             await etcd.range(b"health")  # as in etcdctl: only a cluster with a leader responds
     except LabError as err:
         return False, str(err)
     except errors.EtcdError as err:
-        return False, str(unusable(settings, err))
+        return False, str(to_user_error(settings, err))
     versions = sorted({status.version for status in statuses.values() if isinstance(status, pb.StatusResponse)})
     unreachable = [url for url, status in statuses.items() if isinstance(status, LabError)]
     return (
@@ -71,34 +71,34 @@ async def _status(url: str, tls: TLS | None) -> pb.StatusResponse | LabError:
     parts = urlsplit(url)
     try:
         context = tls.client_context() if tls is not None else None
-        async with asyncio.timeout(ANSWER_S):  # a plain connection first, because its errors are more specific
+        async with asyncio.timeout(TIMEOUT_S):  # a plain connection first, because its errors are more specific
             _, writer = await asyncio.open_connection(parts.hostname, parts.port, ssl=context)
             writer.close()
-        async with Client([url], tls, ANSWER_S) as member:
+        async with Client([url], tls, TIMEOUT_S) as member:
             return await member.status()
     except ssl.SSLCertVerificationError as err:
         return LabError(f"{url} has no certificate for this name that is signed by --store-ca: {err.verify_message}")
     except ssl.SSLError as err:
         return LabError(f"{url} does not speak TLS as expected ({err.reason}): is it http://, or another program?")
     except TimeoutError:
-        return NoAnswer(f"etcd does not respond at {url}: check the address, and that no firewall blocks it")
+        return EtcdUnavailable(f"etcd does not respond at {url}: check the address, and that no firewall blocks it")
     except OSError as err:
-        return NoAnswer(f"etcd does not respond at {url}: {os.strerror(err.errno) if err.errno else err}")
+        return EtcdUnavailable(f"etcd does not respond at {url}: {os.strerror(err.errno) if err.errno else err}")
     except errors.Unavailable as err:
         if tls is not None:
             return LabError(
                 f"{url} refuses the certificate: specify --store-certificate and --store-key, signed by the CA that "
                 f"etcd has as --trusted-ca-file ({err})"
             )
-        return NoAnswer(f"{url} does not respond like etcd: is it https://, or another program? ({err})")
+        return EtcdUnavailable(f"{url} does not respond like etcd: is it https://, or another program? ({err})")
     except errors.EtcdError as err:
         return LabError(f"{url} does not respond like etcd: {err}")
 
 
-def unusable(settings: Settings, err: errors.EtcdError) -> LabError:
+def to_user_error(settings: Settings, err: errors.EtcdError) -> LabError:
     """The error for an etcd that is reachable, but fails a request."""
     if isinstance(err, errors.Unavailable):
-        return NoAnswer(
+        return EtcdUnavailable(
             f"the etcd cluster at {settings.store} has no leader: more than half of its members must run and reach "
             f"each other ({err})"
         )

@@ -4,8 +4,8 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any
 
-from ctl.local.etcd.access import client, unusable
-from ctl.local.etcd.mark import HIDDEN, ROOT, claim
+from ctl.local.etcd.access import client, to_user_error
+from ctl.local.etcd.mark import INTERNAL_PREFIX, ROOT, claim
 from ctl.local.state.layout import Layout
 from ctl.local.state.settings import Settings
 from raftstore import errors
@@ -18,7 +18,7 @@ OPS_MAX, BYTES_MAX = 100, 1 << 20
 
 def is_copied(pair: Any) -> bool:
     """Whether to copy a key to another store. Leased keys and the API servers' internal keys are skipped. Pure."""
-    return bool(pair.key.startswith(ROOT) and not pair.key.startswith(HIDDEN) and not pair.lease)
+    return bool(pair.key.startswith(ROOT) and not pair.key.startswith(INTERNAL_PREFIX) and not pair.lease)
 
 
 async def read_objects(layout: Layout, settings: Settings) -> list[tuple[bytes, bytes]]:
@@ -33,7 +33,7 @@ async def read_objects(layout: Layout, settings: Settings) -> list[tuple[bytes, 
                 revision, more = revision or page.header.revision, page.more
                 start = page.kvs[-1].key + b"\0" if page.kvs else start
         except errors.EtcdError as err:
-            raise unusable(settings, err) from err
+            raise to_user_error(settings, err) from err
     return pairs
 
 
@@ -48,7 +48,7 @@ async def write_objects(layout: Layout, settings: Settings, objects: Sequence[tu
             with suppress(errors.EtcdError):
                 await etcd.delete_range(ROOT, prefix_end(ROOT))
             if isinstance(err, errors.EtcdError):
-                raise unusable(settings, err) from err
+                raise to_user_error(settings, err) from err
             raise
 
 

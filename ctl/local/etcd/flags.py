@@ -7,7 +7,7 @@ from urllib.parse import urlsplit
 
 from ctl.local.state.errors import LabError
 from ctl.local.state.layout import ETCD, ETCD_CA, Layout
-from ctl.local.state.pki import make_pair, write_private
+from ctl.local.state.pki import create_self_signed, write_private
 from ctl.local.state.settings import Settings, flag, read_settings
 from ctl.parsing import cli
 
@@ -37,7 +37,7 @@ options = cli.options(
 """The flags that name an etcd cluster and its files."""
 
 
-def taken_out(flags: dict[str, Any]) -> Files:
+def pop_tls_files(flags: dict[str, Any]) -> Files:
     """Remove the TLS files from the flag values, which leaves only settings, and return them."""
     return Files(flags.pop("store_ca"), flags.pop("store_certificate"), flags.pop("store_key"))
 
@@ -56,7 +56,7 @@ def check_choice(layout: Layout, endpoints: str | None) -> None:
         )
 
 
-def check_reach(urls: str) -> None:
+def check_reachable(urls: str) -> None:
     """Raise LabError if other hosts cannot use these URLs of etcd."""
     for url in urls.split(","):
         host = urlsplit(url).hostname or ""
@@ -67,7 +67,7 @@ def check_reach(urls: str) -> None:
             )
 
 
-def place(directory: Path, settings: Settings, files: Files) -> None:
+def install_tls_files(directory: Path, settings: Settings, files: Files) -> None:
     """Copy the files that are given to the directory of the cluster's keys. Raises LabError."""
     is_encrypted = settings.store.startswith("https:")
     directory.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -85,4 +85,4 @@ def place(directory: Path, settings: Settings, files: Files) -> None:
             except OSError as err:
                 raise LabError(f"cannot read {file}: {err.strerror or err}") from err
     if is_encrypted and not (directory / f"{ETCD}.crt").exists():
-        make_pair(directory, ETCD)  # a placeholder: it is not sent unless etcd requests a client certificate
+        create_self_signed(directory, ETCD)  # a placeholder: it is not sent unless etcd requests a client certificate

@@ -11,8 +11,8 @@ from contextlib import suppress
 from pathlib import Path
 
 from control.api.jointokens import hash_of_ca
-from ctl.local.etcd.access import answers, client, unusable
-from ctl.local.etcd.flags import NO_FILES, Files, place
+from ctl.local.etcd.access import client, member_statuses, to_user_error
+from ctl.local.etcd.flags import NO_FILES, Files, install_tls_files
 from ctl.local.state.errors import LabError
 from ctl.local.state.layout import ETCD, ETCD_CA, Layout
 from ctl.local.state.settings import Settings
@@ -22,9 +22,9 @@ from raftstore.client import Client, op_put, op_range, prefix_end
 
 ROOT = b"/registry/"
 """The prefix of all objects, as in Kubernetes. It follows the prefix that the user chose."""
-HIDDEN = ROOT + b"."
+INTERNAL_PREFIX = ROOT + b"."
 """The prefix of the API servers' internal keys. They are of no use in another store."""
-MARK = HIDDEN + b"cluster"
+OWNER_KEY = INTERNAL_PREFIX + b"cluster"
 """The key with the hash of the CA, and the name of the first node."""
 WAIT_S, RETRY_S = 300.0, 1.0
 """How long a cluster that starts at boot waits for etcd, in seconds."""
@@ -39,18 +39,18 @@ def check(layout: Layout, settings: Settings, files: Files = NO_FILES, is_new: b
         for name in (f"{ETCD_CA}.crt", f"{ETCD}.crt", f"{ETCD}.key"):
             with suppress(FileNotFoundError):
                 shutil.copy(layout.pki / name, trial.pki / name)
-        place(trial.pki, settings, files)
+        install_tls_files(trial.pki, settings, files)
         asyncio.run(_check(trial, settings, "" if is_new else _identity(layout), layout.config.exists()))
 
 
 async def _check(trial: Layout, settings: Settings, own: str, was_up: bool) -> None:
-    await answers(trial, settings)
+    await member_statuses(trial, settings)
     async with client(trial, settings) as etcd:
         try:
-            mark = (await etcd.range(MARK)).kvs
+            mark = (await etcd.range(OWNER_KEY)).kvs
             count = (await etcd.range(ROOT, prefix_end(ROOT), count_only=True)).count
         except errors.EtcdError as err:
-            raise unusable(settings, err) from err
+            raise to_user_error(settings, err) from err
     _check_ownership(settings, mark[0].value.decode() if mark else "", count, own, was_up)
 
 
@@ -62,7 +62,7 @@ def _identity(layout: Layout) -> str:
         return ""
 
 
-def obstacle(settings: Settings, mark: str, count: int, own: str, was_up: bool) -> str:
+def ownership_conflict(settings: Settings, mark: str, count: int, own: str, was_up: bool) -> str:
     """Why this cluster cannot use the existing keys; empty if it can. Pure.
 
     ``mark``: the owner key's value, or empty. ``count``: of keys. ``own``: the hash of the cluster's CA. ``was_up``:
@@ -76,7 +76,7 @@ def obstacle(settings: Settings, mark: str, count: int, own: str, was_up: bool) 
         owner_name = f"another knarr cluster, which was created on {node}" if owner else "another application"
         return (
             f"the etcd cluster at {settings.store} has objects of {owner_name}, below {prefix}: choose another "
-            f"--store-prefix, such as /knarr-{settings.node_name}. If they are not needed, '{removal(settings)}' "
+            f"--store-prefix, such as /knarr-{settings.node_name}. If they are not needed, '{removal_command(settings)}' "
             "removes them"
         )
     if was_up:
@@ -89,11 +89,11 @@ def obstacle(settings: Settings, mark: str, count: int, own: str, was_up: bool) 
 
 
 def _check_ownership(settings: Settings, mark: str, count: int, own: str, was_up: bool) -> None:
-    if reason := obstacle(settings, mark, count, own, was_up):
+    if reason := ownership_conflict(settings, mark, count, own, was_up):
         raise LabError(reason)
 
 
-def removal(settings: Settings) -> str:
+def removal_command(settings: Settings) -> str:
     """The command that removes a cluster's objects from etcd. Pure."""
     return f"etcdctl --endpoints={settings.store} del --prefix {settings.store_prefix}{ROOT.decode()}"
 
@@ -107,9 +107,9 @@ async def claim(layout: Layout, settings: Settings) -> None:
                 return await _claim(etcd, settings, _identity(layout), layout.config.exists())
             except errors.Unavailable as err:
                 if asyncio.get_running_loop().time() > deadline:
-                    raise unusable(settings, err) from err
+                    raise to_user_error(settings, err) from err
             except errors.EtcdError as err:
-                raise unusable(settings, err) from err
+                raise to_user_error(settings, err) from err
             await asyncio.sleep(RETRY_S)
 
 
@@ -117,8 +117,8 @@ async def _claim(etcd: Client, settings: Settings, own: str, was_up: bool) -> No
     if not was_up:
         no_keys = pb.Compare(key=ROOT, range_end=prefix_end(ROOT), target=pb.Compare.CREATE, create_revision=0)
         mark = f"{own} {settings.node_name}".encode()
-        if (await etcd.txn([no_keys], [op_put(MARK, mark)], [op_range(MARK)])).succeeded:
+        if (await etcd.txn([no_keys], [op_put(OWNER_KEY, mark)], [op_range(OWNER_KEY)])).succeeded:
             return
-    response = await etcd.range(MARK)
+    response = await etcd.range(OWNER_KEY)
     count = (await etcd.range(ROOT, prefix_end(ROOT), count_only=True)).count
     _check_ownership(settings, response.kvs[0].value.decode() if response.kvs else "", count, own, was_up)

@@ -8,8 +8,8 @@ import hashlib
 from collections.abc import Sequence
 from typing import Self
 
-from ctl.local.etcd.access import client, unusable
-from ctl.local.etcd.mark import HIDDEN, claim
+from ctl.local.etcd.access import client, to_user_error
+from ctl.local.etcd.mark import INTERNAL_PREFIX, claim
 from ctl.local.running.servers import api_server_of
 from ctl.local.state.layout import Layout
 from ctl.local.state.settings import Settings
@@ -18,12 +18,12 @@ from raftstore import errors
 from raftstore.client import Client, prefix_end
 from raftstore.peerclient import Report
 
-NOTES = HIDDEN + b"control-planes/"
+MEMBERS_PREFIX = INTERNAL_PREFIX + b"control-planes/"
 """One key per control plane, by name; the value is its URL in ``Settings.members``."""
-ANSWER_S = 3.0
+TIMEOUT_S = 3.0
 
 
-class Planes:
+class ControlPlanes:
     """The registered control planes. An async context manager; methods raise EtcdError."""
 
     def __init__(self, layout: Layout, settings: Settings) -> None:
@@ -37,12 +37,12 @@ class Planes:
 
     async def note(self) -> None:
         """Register this host as a control plane."""
-        await self._etcd.put(NOTES + self._settings.node_name.encode(), self._settings.store_peer.encode())
+        await self._etcd.put(MEMBERS_PREFIX + self._settings.node_name.encode(), self._settings.store_peer.encode())
 
     async def list(self) -> Sequence[Member]:
         """All control planes, sorted by name."""
-        kvs = (await self._etcd.range(NOTES, prefix_end(NOTES))).kvs
-        names = [pair.key.removeprefix(NOTES).decode() for pair in kvs]
+        kvs = (await self._etcd.range(MEMBERS_PREFIX, prefix_end(MEMBERS_PREFIX))).kvs
+        names = [pair.key.removeprefix(MEMBERS_PREFIX).decode() for pair in kvs]
         return [
             Member(ID=id_of(name), name=name, peerURLs=[pair.value.decode()])
             for name, pair in zip(names, kvs, strict=True)
@@ -55,7 +55,7 @@ class Planes:
     async def _report(self, plane: Member) -> Report:
         server = f"https://{api_server_of(plane.peerURLs[0])}"
         try:
-            async with Client([server], self._layout.admin_tls(), ANSWER_S) as api:
+            async with Client([server], self._layout.admin_tls(), TIMEOUT_S) as api:
                 await api.status()
         except (errors.EtcdError, OSError):
             return Report(plane)
@@ -65,19 +65,19 @@ class Planes:
         """Unregister a control plane."""
         for plane in await self.list():
             if id == plane.ID:
-                await self._etcd.delete_range(NOTES + plane.name.encode())
+                await self._etcd.delete_range(MEMBERS_PREFIX + plane.name.encode())
 
 
-async def enter(layout: Layout, settings: Settings) -> None:
+async def register(layout: Layout, settings: Settings) -> None:
     """Claim the objects in etcd for this cluster, and register this host as a control plane, if there are several.
     Raises LabError."""
     await claim(layout, settings)
     if settings.members:
-        async with Planes(layout, settings) as planes:
+        async with ControlPlanes(layout, settings) as planes:
             try:
                 await planes.note()
             except errors.EtcdError as err:
-                raise unusable(settings, err) from err
+                raise to_user_error(settings, err) from err
 
 
 def id_of(name: str) -> int:

@@ -23,7 +23,7 @@ NAMESPACE, NAME = UPGRADE_LEASE
 LEASE_S, RENEW_S = 180, 20.0
 """The duration of the Lease, which exceeds any tolerated clock skew, and its renewal interval. A cluster with one
 control plane accepts no renewals while it restarts."""
-ANSWER_S, TRIES, PAUSE_S = 5.0, 5, 1.0
+TIMEOUT_S, TRIES, PAUSE_S = 5.0, 5, 1.0
 """The timeout for an API server, and how often all are tried, because a busy one may not accept in time."""
 
 
@@ -59,7 +59,7 @@ class _Lock:
         from control.client import Client
 
         self._node = settings.node_name
-        self._client = Client(api_servers(layout, settings), layout.admin_tls(), ANSWER_S, blocking=True)
+        self._client = Client(api_servers(layout, settings), layout.admin_tls(), TIMEOUT_S, blocking=True)
 
     def take(self, force: bool) -> None:
         """Acquire the Lease. Raises LabError if another host holds it."""
@@ -87,22 +87,22 @@ class _Lock:
     def release(self) -> None:
         """Remove the Lease if this host still holds it."""
         from control.client import errors
-        from knarr.rpc.calls import finish
+        from knarr.rpc.calls import run_blocking
         from protos.k8s.coordination_v1_pb2 import Lease
 
         with suppress(errors.ApiError):
-            lease = finish(self._client.get(Lease, NAME, NAMESPACE))
+            lease = run_blocking(self._client.get(Lease, NAME, NAMESPACE))
             if lease.spec.holderIdentity == self._node:
-                finish(self._client.delete(Lease, NAME, NAMESPACE, uid=lease.metadata.uid))
-        finish(self._client.aclose())
+                run_blocking(self._client.delete(Lease, NAME, NAMESPACE, uid=lease.metadata.uid))
+        run_blocking(self._client.aclose())
 
     def _write(self, force: bool) -> None:
         from control.client import errors
-        from knarr.rpc.calls import finish
+        from knarr.rpc.calls import run_blocking
         from protos.k8s.coordination_v1_pb2 import Lease
 
         try:
-            lease = finish(self._client.get(Lease, NAME, NAMESPACE))
+            lease = run_blocking(self._client.get(Lease, NAME, NAMESPACE))
         except errors.NotFound:
             lease = Lease(metadata={"name": NAME, "namespace": NAMESPACE})
         other = holder(lease, time.time())
@@ -117,4 +117,4 @@ class _Lock:
         if other != self._node:
             spec.acquireTime.CopyFrom(spec.renewTime)
         spec.holderIdentity, spec.leaseDurationSeconds = self._node, LEASE_S
-        finish(self._client.update(lease) if lease.metadata.resourceVersion else self._client.create(lease))
+        run_blocking(self._client.update(lease) if lease.metadata.resourceVersion else self._client.create(lease))

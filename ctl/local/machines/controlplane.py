@@ -8,8 +8,8 @@ from dataclasses import replace
 
 from control.api import jointokens
 from ctl.local.machines import members, parcel
-from ctl.local.machines.discovery import Discovered, Refused
-from ctl.local.machines.parcel import Parcel
+from ctl.local.machines.discovery import DiscoveredCluster, Refused
+from ctl.local.machines.parcel import JoinBundle
 from ctl.local.state.errors import LabError, NotWritable
 from ctl.local.state.layout import Layout
 from ctl.local.state.pki import ensure_pki, write_private
@@ -17,33 +17,33 @@ from ctl.local.state.settings import Settings, check, read_settings
 from raftstore import errors
 from raftstore.peerclient import Report, leader_of
 
-CALL_S = 25.0
+PEER_CONNECT_S = 25.0
 """How long the store's members may take to connect to a new one."""
-HOW = "run 'ctl token create --control-plane' on a control plane, and copy the whole command that it prints"
+REMEDY = "run 'ctl token create --control-plane' on a control plane, and copy the whole command that it prints"
 
 
-def fetch(cluster: Discovered, token: jointokens.Token, key: str | None) -> Parcel:
+def fetch(cluster: DiscoveredCluster, token: jointokens.Token, key: str | None) -> JoinBundle:
     """Download and decrypt the join bundle for ``token``. Raises LabError."""
     if key is None:
-        raise LabError(f"--control-plane needs --certificate-key: {HOW}")
+        raise LabError(f"--control-plane needs --certificate-key: {REMEDY}")
     try:
         data = cluster.api.call("GET", parcel.path_of(token))["data"][parcel.DATA]
     except Refused as err:
-        raise LabError(f"the token {token.id} is not for control planes: {HOW}") from err
+        raise LabError(f"the token {token.id} is not for control planes: {REMEDY}") from err
     try:
         return parcel.unseal(b64decode(data), key)
     except ValueError as err:
-        raise LabError(f"the --certificate-key does not decrypt the cluster's keys ({err}): {HOW}") from err
+        raise LabError(f"the --certificate-key does not decrypt the cluster's keys ({err}): {REMEDY}") from err
 
 
-def settings_of(node: Settings, received: Parcel) -> Settings:
+def settings_of(node: Settings, received: JoinBundle) -> Settings:
     """The settings of a control plane, from those that the host would have as a node. Pure. Raises LabError."""
     merged = replace(node, **received.settings)
     merged = replace(merged, joined="", rest=True, tokens=True, members=",".join(received.members))
     return check(replace(merged, members=f"{merged.members},{merged.node_name}={merged.store_peer}"))
 
 
-def enter(layout: Layout, settings: Settings, received: Parcel) -> None:
+def add_member(layout: Layout, settings: Settings, received: JoinBundle) -> None:
     """Store the cluster's keys, and add this host's member to the store, as a learner. Raises LabError."""
     try:
         layout.pki.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -87,7 +87,7 @@ async def _wait_for_peer_connection(host: str, port: int) -> None:
 
     async with await asyncio.start_server(on_connection, host, port):
         try:
-            await asyncio.wait_for(connected.wait(), CALL_S)
+            await asyncio.wait_for(connected.wait(), PEER_CONNECT_S)
         except TimeoutError:
             raise LabError(
                 f"the control planes cannot reach {host}:{port}: open this port in the firewall, or choose another "
@@ -95,7 +95,7 @@ async def _wait_for_peer_connection(host: str, port: int) -> None:
             ) from None
 
 
-def withdraw(layout: Layout, settings: Settings) -> None:
+def roll_back_join(layout: Layout, settings: Settings) -> None:
     """Remove the member and the node of a failed ``ctl join``, if the cluster responds."""
 
     async def undo() -> None:
@@ -108,13 +108,13 @@ def withdraw(layout: Layout, settings: Settings) -> None:
         asyncio.run(undo())
 
 
-def advice(layout: Layout, settings: Settings) -> str:
+def describe_fault_tolerance(layout: Layout, settings: Settings) -> str:
     """Describe which failures the cluster survives now. Raises LabError."""
-    count = len([member for member in members.known(layout, settings) if not member.isLearner])
-    return survival_on_etcd(count) if settings.store else survival(count)
+    count = len([member for member in members.list_known(layout, settings) if not member.isLearner])
+    return fault_tolerance_on_etcd(count) if settings.store else fault_tolerance(count)
 
 
-def survival_on_etcd(count: int) -> str:
+def fault_tolerance_on_etcd(count: int) -> str:
     """Describe which failures a cluster with ``count`` control planes and an external etcd survives. Pure."""
     if count == 1:
         return "there is 1 control plane; join another one for high availability"
@@ -122,7 +122,7 @@ def survival_on_etcd(count: int) -> str:
     return f"with {count} control planes, the cluster survives the loss of {lost}, as long as etcd is available"
 
 
-def survival(count: int) -> str:
+def fault_tolerance(count: int) -> str:
     """Describe which failures a cluster with ``count`` control planes survives. Pure."""
     if count == 1:
         return "there is 1 control plane; join two more for high availability"
@@ -132,7 +132,7 @@ def survival(count: int) -> str:
     return f"with {count} control planes, the cluster survives the loss of {'any one' if lost == 1 else f'any {lost}'}"
 
 
-def obstacle(reports: Sequence[Report], name: str, is_apart: bool = False) -> str:
+def removal_blocker(reports: Sequence[Report], name: str, is_apart: bool = False) -> str:
     """Why the member ``name`` cannot leave; empty if it can. Pure. ``is_apart``: the store is external."""
     voters = [report for report in reports if not report.member.isLearner]
     others = [report for report in voters if report.member.name != name]
@@ -166,7 +166,7 @@ def check_departure(layout: Layout, settings: Settings, force: bool) -> bool:
     if not any(members.is_own(report.member, settings) for report in known):
         return False
     is_last = all(report.member.name == settings.node_name for report in known)
-    if (reason := obstacle(known, settings.node_name, bool(settings.store))) and (is_last or not force):
+    if (reason := removal_blocker(known, settings.node_name, bool(settings.store))) and (is_last or not force):
         raise LabError(f"this host cannot leave: {reason}")
     return True
 
@@ -188,7 +188,7 @@ async def _reports(layout: Layout, settings: Settings) -> Sequence[Report]:
             raise LabError(str(err)) from err
 
 
-def depart(layout: Layout, settings: Settings, name: str) -> bool:
+def remove_member(layout: Layout, settings: Settings, name: str) -> bool:
     """Remove the member of host ``name`` from the store, and its API server from the published list.
 
     Returns whether there was a member. Raises LabError.
@@ -205,7 +205,7 @@ def depart(layout: Layout, settings: Settings, name: str) -> bool:
         raise LabError(f"cannot remove the member {name} from the store: {err}") from err
 
 
-def lost_among(layout: Layout, nodes: Sequence[str], force: bool) -> list[str]:
+def control_planes_among(layout: Layout, nodes: Sequence[str], force: bool) -> list[str]:
     """The nodes whose hosts have a store member. Raises LabError if one is running, unless ``force``."""
     settings = read_settings(layout)
     if not settings.members:
@@ -221,9 +221,9 @@ def lost_among(layout: Layout, nodes: Sequence[str], force: bool) -> list[str]:
     return [report.member.name for report in lost]
 
 
-def forget(layout: Layout, name: str) -> str:
+def remove_lost_member(layout: Layout, name: str) -> str:
     """Remove the member of a lost host from the store. Returns a message for the user. Raises LabError."""
     settings = read_settings(layout)
-    depart(layout, settings, name)
+    remove_member(layout, settings, name)
     component = "API server" if settings.store else "copy of the store"
-    return f"its {component} was also removed from the cluster: {advice(layout, settings)}"
+    return f"its {component} was also removed from the cluster: {describe_fault_tolerance(layout, settings)}"

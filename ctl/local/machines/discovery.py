@@ -27,7 +27,9 @@ TIMEOUT_S = 10.0
 SIGNING_S = 60.0
 SKEW_S = 60.0
 """The maximum clock skew between two hosts. With more, a new certificate is not valid yet."""
-OTHER_CARD = "If this host reaches it at another address, run 'ctl up --node-ip ADDRESS' there, and create a new token"
+OTHER_ADDRESS_HINT = (
+    "If this host reaches it at another address, run 'ctl up --node-ip ADDRESS' there, and create a new token"
+)
 REMEDY = "'ctl token create' (or, for a kubeadm cluster, 'kubeadm token create --print-join-command')"
 
 
@@ -72,9 +74,9 @@ class ClusterApi:
         if isinstance(err, ssl.SSLCertVerificationError):
             return f"{where} does not have the certificate of this cluster: {err.verify_message}"
         if isinstance(err, TimeoutError):
-            return f"{where} does not respond: check that its firewall allows port {self.port}. {OTHER_CARD}"
+            return f"{where} does not respond: check that its firewall allows port {self.port}. {OTHER_ADDRESS_HINT}"
         if isinstance(err, ConnectionRefusedError):
-            return f"nothing listens on {where}: is the cluster up, and is the port right? {OTHER_CARD}"
+            return f"nothing listens on {where}: is the cluster up, and is the port right? {OTHER_ADDRESS_HINT}"
         if isinstance(err, socket.gaierror):
             return f"there is no host {self.host}: check the address that 'ctl token create' printed"
         return f"{where} does not respond like an API server: {err}"
@@ -92,7 +94,7 @@ def _check_clock(date: str) -> None:
 
 
 @dataclass(frozen=True)
-class Discovered:
+class DiscoveredCluster:
     """A cluster: its API with the token's permissions, its CA in PEM, and the URL at which hosts should use it."""
 
     api: ClusterApi
@@ -100,7 +102,7 @@ class Discovered:
     server: str = ""
 
 
-def find(address: str, token: jointokens.Token, ca_hash: str) -> Discovered:
+def find(address: str, token: jointokens.Token, ca_hash: str) -> DiscoveredCluster:
     """The cluster at ``address``, if it knows the token and its CA has the hash. Raises LabError."""
     host, port = split_address(address)
     unverified = default_context()
@@ -123,7 +125,7 @@ def find(address: str, token: jointokens.Token, ca_hash: str) -> Discovered:
     if (actual := jointokens.hash_of_ca(ca)) != ca_hash:
         raise LabError(f"the cluster's CA has the hash {actual}, not {ca_hash}: do not join, or copy the hash again")
     verified = default_context(cadata=ca.decode())
-    return Discovered(ClusterApi(host, port, verified, str(token)), ca, str(cluster.get("server") or ""))
+    return DiscoveredCluster(ClusterApi(host, port, verified, str(token)), ca, str(cluster.get("server") or ""))
 
 
 def split_address(address: str, default_port: int = 6443) -> tuple[str, int]:
@@ -148,7 +150,7 @@ def certificate(
         request = from_json(api.call("GET", f"{REQUESTS}/{request.metadata.name}"), unknown=[])
         if request.status.certificate:
             return request.status.certificate
-        if reason := nodecertificates.refusal(request):
+        if reason := nodecertificates.failure_reason(request):
             raise LabError(f"the cluster refused to issue a certificate for this node: {reason}")
         time.sleep(0.2)
     raise LabError(f"no certificate was signed within {SIGNING_S:.0f} s: is the cluster's controller manager running?")

@@ -11,7 +11,7 @@ from typing import Any
 from control.api.apiservers import KEY, NAME, NAMESPACE
 from control.api.jointokens import GROUP, INFO, INFO_NAMESPACE, KUBECONFIG
 from ctl.local.state.options import NODES
-from ctl.local.state.settings import Settings, meant_for
+from ctl.local.state.settings import Settings, settings_for
 from protos.k8s import rbac_v1_pb2 as rbac
 from protos.k8s.core_v1_pb2 import ConfigMap
 
@@ -23,7 +23,7 @@ ANONYMOUS = "system:anonymous"
 
 def write_shared(settings: Settings, api: str) -> dict[str, str]:
     """The data of the ConfigMap. ``api``: the addresses of the gRPC API, comma-separated."""
-    shared = {"network": settings.network, "api": api} | meant_for(NODES, asdict(settings))
+    shared = {"network": settings.network, "api": api} | settings_for(NODES, asdict(settings))
     return {"settings.json": json.dumps(shared), KEY: api.replace(",", "\n") + "\n"}
 
 
@@ -33,7 +33,7 @@ def read_shared(local: Settings, data: dict[str, str]) -> Settings:
     Every version writes ``network`` and ``api``. A setting that the cluster's version does not know keeps its default.
     """
     shared = json.loads(data["settings.json"])
-    node = replace(local, **meant_for(NODES, shared))
+    node = replace(local, **settings_for(NODES, shared))
     return replace(node, network=int(shared["network"]), joined=str(shared["api"]))
 
 
@@ -49,8 +49,8 @@ def objects(settings: Settings, ca: str, api: str = "") -> Iterator[Any]:
     yield ConfigMap(metadata={"name": INFO, "namespace": INFO_NAMESPACE}, data={KUBECONFIG: kubeconfig(server, ca)})
     shared = write_shared(settings, api or settings.at(settings.node_ip, "apiserver"))
     yield ConfigMap(metadata={"name": SETTINGS, "namespace": SETTINGS_NAMESPACE}, data=shared)
-    yield from _readable("kubeadm:bootstrap-signer-clusterinfo", INFO_NAMESPACE, INFO, "User", ANONYMOUS)
-    yield from _readable("knarr:shared-settings", SETTINGS_NAMESPACE, SETTINGS, "Group", GROUP)
+    yield from _read_access("kubeadm:bootstrap-signer-clusterinfo", INFO_NAMESPACE, INFO, "User", ANONYMOUS)
+    yield from _read_access("knarr:shared-settings", SETTINGS_NAMESPACE, SETTINGS, "Group", GROUP)
     certificates = rbac.PolicyRule(
         apiGroups=["certificates.k8s.io"],
         resources=["certificatesigningrequests"],
@@ -64,7 +64,7 @@ def objects(settings: Settings, ca: str, api: str = "") -> Iterator[Any]:
         yield rbac.ClusterRoleBinding(metadata={"name": name}, subjects=[subject], roleRef=role)
 
 
-def _readable(name: str, namespace: str, config_map: str, kind: str, reader: str) -> Iterator[Any]:
+def _read_access(name: str, namespace: str, config_map: str, kind: str, reader: str) -> Iterator[Any]:
     """A role that lets ``reader`` read one ConfigMap, and its binding."""
     rule = rbac.PolicyRule(apiGroups=[""], resources=["configmaps"], resourceNames=[config_map], verbs=["get"])
     yield rbac.Role(metadata={"name": name, "namespace": namespace}, rules=[rule])

@@ -25,20 +25,20 @@ if TYPE_CHECKING:
 NAMESPACE = "kube-system"
 CLUSTER, KUBELET, PROXY = "kubeadm-config", "kubelet-config", "kube-proxy"
 YEAR = timedelta(days=365)
-READ = (
+PROXY_RESOURCES = (
     *("nodes", "pods", "namespaces", "services", "endpoints", "endpointslices.discovery.k8s.io"),
     *(f"{resource}.networking.k8s.io" for resource in ("networkpolicies", "ingresses", "ingressclasses")),
 )
 """The resources that knarr's proxy reads. Kubernetes lets nodes read only some of them."""
 GRANT = (
-    f"kubectl create clusterrole knarr-proxy --verb=get,list,watch --resource={','.join(READ)}",
+    f"kubectl create clusterrole knarr-proxy --verb=get,list,watch --resource={','.join(PROXY_RESOURCES)}",
     "kubectl create clusterrolebinding knarr-proxy --clusterrole=knarr-proxy --group=system:nodes",
 )
 REVIEWS = "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews"
 
 
 @dataclass(frozen=True)
-class Published:
+class KubeadmConfig:
     """The ranges of pods and services, the address of the cluster's DNS, whether the cluster runs its own proxy on each
     node, and whether an administrator approves the serving certificates of kubelets."""
 
@@ -49,7 +49,7 @@ class Published:
     approves: bool = False
 
 
-def ask(api: ClusterApi) -> Published:
+def fetch_config(api: ClusterApi) -> KubeadmConfig:
     """Fetch the settings that the cluster publishes to holders of a token. Raises LabError."""
     config_maps: dict[str, Mapping[str, str]] = {}
     for name in (CLUSTER, KUBELET, PROXY):
@@ -64,14 +64,14 @@ def ask(api: ClusterApi) -> Published:
     return read(config_maps)
 
 
-def read(config_maps: Mapping[str, Mapping[str, str]]) -> Published:
+def read(config_maps: Mapping[str, Mapping[str, str]]) -> KubeadmConfig:
     """Parse the settings from the data of the ConfigMaps, by their names. Raises LabError."""
     try:
         cluster, kubelet = (
             _document(config_maps[name][key]) for name, key in ((CLUSTER, "ClusterConfiguration"), (KUBELET, "kubelet"))
         )
         network = cluster.get("networking") or {}
-        return Published(
+        return KubeadmConfig(
             pods=_first_ipv4_range(network.get("podSubnet")),
             services=_first_ipv4_range(network.get("serviceSubnet")) or "10.96.0.0/12",
             dns=next((str(address) for address in kubelet.get("clusterDNS") or () if ":" not in str(address)), ""),
@@ -82,9 +82,9 @@ def read(config_maps: Mapping[str, Mapping[str, str]]) -> Published:
         raise LabError(f"the cluster's kubeadm settings cannot be read: {err!r}") from err
 
 
-def check_rights(api: ClusterApi) -> None:
+def check_permissions(api: ClusterApi) -> None:
     """Raise LabError if the node that uses ``api`` may not read what knarr's proxy needs."""
-    for name in READ:
+    for name in PROXY_RESOURCES:
         resource, _, group = name.partition(".")
         spec = {"resourceAttributes": {"verb": "watch", "group": group, "resource": resource}}
         review = {"apiVersion": "authorization.k8s.io/v1", "kind": "SelfSubjectAccessReview", "spec": spec}
@@ -95,7 +95,7 @@ def check_rights(api: ClusterApi) -> None:
             )
 
 
-def settings_of(local: Settings, server: str, published: Published) -> Settings:
+def settings_of(local: Settings, server: str, published: KubeadmConfig) -> Settings:
     """The settings of a host that joins the cluster at the URL ``server``."""
     return replace(
         local,
@@ -108,7 +108,7 @@ def settings_of(local: Settings, server: str, published: Published) -> Settings:
     )
 
 
-def serving_certificate(settings: Settings, key: "ec.EllipticCurvePrivateKey", published: Published) -> bytes:
+def serving_certificate(settings: Settings, key: "ec.EllipticCurvePrivateKey", published: KubeadmConfig) -> bytes:
     """The kubelet's serving certificate, self-signed as with kubeadm.
 
     If an administrator approves the certificates of kubelets, it is backdated so that the kubelet renews it at once.
@@ -122,10 +122,10 @@ def certify_address(layout: Layout, settings: Settings) -> None:
 
     tls = layout.tls(SERVING)
     old = x509.load_pem_x509_certificate(tls.cert.read_bytes())
-    if nodecertificates.is_for(old, settings.node_ip):
+    if nodecertificates.is_valid_for(old, settings.node_ip):
         return
     approves = old.issuer != old.subject or old.not_valid_before_utc < datetime.now(UTC) - 8 * YEAR
-    key = nodecertificates.make_key()
+    key = nodecertificates.generate_key()
     served = _self_signed(settings, key, approves)
     trusted = tls.ca.read_bytes() if tls.ca.exists() else b""
     write_private(tls.ca, trusted + served)  # commands on this host verify the kubelet's certificate
@@ -140,7 +140,7 @@ def _self_signed(settings: Settings, key: "ec.EllipticCurvePrivateKey", approves
     return nodecertificates.self_signed(settings.node_name, key, hosts, begin, end)
 
 
-def advice(published: Published) -> Iterator[str]:
+def next_steps(published: KubeadmConfig) -> Iterator[str]:
     """The steps that the administrator of the cluster may have to do next."""
     if published.approves:
         yield (

@@ -13,7 +13,7 @@ from ctl.local.running import servers, supervision
 from ctl.local.running.patience import waiting_for
 from ctl.local.running.ports import check_ports
 from ctl.local.running.servers import api_server_of, peer_of
-from ctl.local.running.upgrade import renew
+from ctl.local.running.upgrade import restart_components
 from ctl.local.state.components import components, store
 from ctl.local.state.errors import LabError
 from ctl.local.state.layout import PEER, Layout
@@ -25,7 +25,7 @@ from raftstore import errors
 from raftstore.peerclient import Members, Report, leader_of
 
 if TYPE_CHECKING:
-    from ctl.local.etcd.planes import Planes
+    from ctl.local.etcd.planes import ControlPlanes
     from protos.etcd.rpc_pb2 import Member
 
 LEADER_S = 300.0
@@ -42,12 +42,12 @@ DELETED = (
 IF_MOVED = ". If a control plane has a new address, run 'ctl up --control-plane-ip ADDRESS' here"
 
 
-def connect(layout: Layout, settings: Settings) -> "Members | Planes":
+def connect(layout: Layout, settings: Settings) -> "Members | ControlPlanes":
     """The store's members, as this host knows them; with an external etcd, the control planes."""
     if settings.store:
-        from ctl.local.etcd.planes import Planes
+        from ctl.local.etcd.planes import ControlPlanes
 
-        return Planes(layout, settings)
+        return ControlPlanes(layout, settings)
     return own_members(layout, settings)
 
 
@@ -58,7 +58,7 @@ def own_members(layout: Layout, settings: Settings) -> Members:
     return Members([*dict.fromkeys([settings.store_peer, *current, *initial])], layout.tls(PEER))
 
 
-def named(members: Iterable["Member"]) -> str:
+def format_members(members: Iterable["Member"]) -> str:
     """The members as NAME=URL, comma-separated. Pure."""
     return ",".join(f"{member.name}={url}" for member in members for url in member.peerURLs)
 
@@ -73,7 +73,7 @@ def api_servers(members: Iterable["Member"]) -> list[str]:
     return [api_server_of(url) for member in members for url in member.peerURLs if not member.isLearner]
 
 
-def known(layout: Layout, settings: Settings) -> Sequence["Member"]:
+def list_known(layout: Layout, settings: Settings) -> Sequence["Member"]:
     """All members. Raises LabError if none responds."""
 
     async def list_members() -> Sequence["Member"]:
@@ -86,7 +86,7 @@ def known(layout: Layout, settings: Settings) -> Sequence["Member"]:
         raise LabError(str(err)) from err
 
 
-def opened(layout: Layout, settings: Settings, report: Callable[[str], None]) -> Settings:
+def enable_peers(layout: Layout, settings: Settings, report: Callable[[str], None]) -> Settings:
     """Make the store of a cluster with one control plane listen for peers, which restarts it once.
 
     Returns the new settings. Raises LabError.
@@ -102,30 +102,30 @@ def opened(layout: Layout, settings: Settings, report: Callable[[str], None]) ->
         write_settings(layout, changed)
         try:
             ensure_pki(layout.pki, changed)
-            asyncio.run(_open(layout, changed, report))
+            asyncio.run(_restart_with_peers(layout, changed, report))
         except BaseException:
             write_settings(layout, settings)
             raise
-        supervision.keep(layout, changed, components(layout, changed))
+        supervision.supervise(layout, changed, components(layout, changed))
     return changed
 
 
 def _enable_peers_on_etcd(layout: Layout, settings: Settings) -> Settings:
     """Let others join a control plane whose store is an etcd cluster. Raises LabError."""
-    from ctl.local.etcd.flags import check_reach
-    from ctl.local.etcd.planes import enter
+    from ctl.local.etcd.flags import check_reachable
+    from ctl.local.etcd.planes import register
 
-    check_reach(settings.store)
+    check_reachable(settings.store)
     with exclusive(layout):
-        asyncio.run(enter(layout, settings))
+        asyncio.run(register(layout, settings))
         write_settings(layout, settings)
     asyncio.run(announce(layout, settings))
     return settings
 
 
-async def _open(layout: Layout, settings: Settings, report: Callable[[str], None]) -> None:
-    await renew(layout, settings, [store(layout, settings)], report)
-    await settle_own(layout, settings, report)
+async def _restart_with_peers(layout: Layout, settings: Settings, report: Callable[[str], None]) -> None:
+    await restart_components(layout, settings, [store(layout, settings)], report)
+    await reconcile_own_member(layout, settings, report)
     await announce(layout, settings)
 
 
@@ -165,7 +165,7 @@ def _api(layout: Layout, settings: Settings) -> Client:
     return Client(settings.address("apiserver"), tls=layout.admin_tls(), more_servers=layout.servers)
 
 
-async def remove(members: "Members | Planes", name: str, url: str = "") -> bool:
+async def remove(members: "Members | ControlPlanes", name: str, url: str = "") -> bool:
     """Remove the members called ``name`` or at ``url``, since a new one has no name yet. Returns whether there were
     any. Raises EtcdError."""
     matches = [member for member in await members.list() if member.name == name or url in member.peerURLs]
@@ -174,7 +174,7 @@ async def remove(members: "Members | Planes", name: str, url: str = "") -> bool:
     return bool(matches)
 
 
-async def settle_own(layout: Layout, settings: Settings, report: Callable[[str], None]) -> bool:
+async def reconcile_own_member(layout: Layout, settings: Settings, report: Callable[[str], None]) -> bool:
     """Promote this host's member to a voter as soon as it has caught up, and update its address if it has changed.
 
     Returns whether it was promoted. Waits for the other members if there is no leader. Raises LabError.

@@ -3,19 +3,23 @@
 import re
 from collections.abc import Iterator, Sequence
 
-from control.api.nodes import is_ours, release_of
+from control.api.nodes import release_of, runs_knarr_kubelet
 from ctl.local.machines.overview import Machine
 
-MINORS_APART = 1
+MAX_MINOR_SKEW = 1
 """The maximum version skew between the hosts of a cluster, in minor versions."""
 
 
-def obstacles(target: str, name: str, hosts: Sequence[Machine]) -> Iterator[str]:
+def upgrade_blockers(target: str, name: str, hosts: Sequence[Machine]) -> Iterator[str]:
     """Why the host of node ``name`` may not be upgraded to the release ``target`` now, and what to do."""
     others = [host for host in hosts if host.name != name]
     planes = [host for host in others if host.is_control_plane]
     for host in others:
-        if host.node is not None and is_ours(host.node) and not work_together(target, release_of(host.node)):
+        if (
+            host.node is not None
+            and runs_knarr_kubelet(host.node)
+            and not are_compatible(target, release_of(host.node))
+        ):
             yield (
                 f"{host.name} runs knarr {release_of(host.node)}, which is not compatible with {target}: upgrade all "
                 "hosts to the minor versions in between, one at a time"
@@ -30,12 +34,12 @@ def obstacles(target: str, name: str, hosts: Sequence[Machine]) -> Iterator[str]
         yield f"control planes come first: upgrade {names} from {runs} to {target}"
 
 
-def work_together(one: str, other: str) -> bool:
+def are_compatible(one: str, other: str) -> bool:
     """Whether hosts with these releases may be in one cluster. An empty release is the first one, 0.1."""
-    (major, minor), (other_major, other_minor) = _numbers(one), _numbers(other)
-    return major == other_major and abs(minor - other_minor) <= MINORS_APART
+    (major, minor), (other_major, other_minor) = _parse_release(one), _parse_release(other)
+    return major == other_major and abs(minor - other_minor) <= MAX_MINOR_SKEW
 
 
-def _numbers(release: str) -> tuple[int, int]:
+def _parse_release(release: str) -> tuple[int, int]:
     match = re.match(r"(\d+)\.(\d+)", release)
     return (int(match[1]), int(match[2])) if match else (0, 1)

@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from control.api import meta
-from control.api.nodes import CONTROL_PLANE, is_ours, machine_of, release_of
+from control.api.nodes import CONTROL_PLANE, host_address, release_of, runs_knarr_kubelet
 from control.api.revocations import RETURNED
 from control.api.times import human_duration
 from raftstore.errors import DISK_FULL
@@ -71,8 +71,8 @@ def machines(
     ``names``: the names of the members at these addresses. ``nodes`` is None if they could not be read.
     """
     hosts, remaining = list[Machine](), dict(members)
-    for node in sorted(nodes or (), key=lambda node: (machine_of(node), node.metadata.name)):
-        address = machine_of(node)
+    for node in sorted(nodes or (), key=lambda node: (host_address(node), node.metadata.name)):
+        address = host_address(node)
         is_first = all(host.address != address for host in hosts)  # a host may run several nodes
         role = is_first and (address in members or CONTROL_PLANE in node.metadata.labels)
         hosts.append(Machine(address, node, role, remaining.pop(address, None)))
@@ -134,7 +134,7 @@ def advice(hosts: Sequence[Machine]) -> Iterator[str]:
     yield from (_etcd_problems if is_external else _member_problems)(planes)
     if any(host.is_unread for host in hosts):
         yield "no API server listed the nodes in time, so the table lacks them"
-    if len({release_of(host.node) for host in hosts if host.node is not None and is_ours(host.node)}) > 1:
+    if len({release_of(host.node) for host in hosts if host.node is not None and runs_knarr_kubelet(host.node)}) > 1:
         yield (
             "the hosts run different versions of knarr: install the same version on all, and run 'ctl upgrade' on one "
             "at a time, control planes first"

@@ -17,19 +17,19 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from control.api import jointokens
 from ctl.local.state.layout import ETCD, ETCD_CA, STORE_CA, Layout
 from ctl.local.state.options import PLANES
-from ctl.local.state.settings import Settings, meant_for
+from ctl.local.state.settings import Settings, settings_for
 from protos.k8s import core_v1_pb2 as core
 from protos.k8s import rbac_v1_pb2 as rbac
 
-CAS = ("ca.crt", "ca.key", f"{STORE_CA}.crt", f"{STORE_CA}.key")
-FOR_ETCD = (f"{ETCD_CA}.crt", f"{ETCD}.crt", f"{ETCD}.key")
+CA_FILES = ("ca.crt", "ca.key", f"{STORE_CA}.crt", f"{STORE_CA}.key")
+ETCD_FILES = (f"{ETCD_CA}.crt", f"{ETCD}.crt", f"{ETCD}.key")
 NAME, DATA = "knarr-control-plane-", "parcel"
 KEY_BYTES, NONCE_BYTES = 32, 12
 API = "rbac.authorization.k8s.io"
 
 
 @dataclass(frozen=True)
-class Parcel:
+class JoinBundle:
     """``files``: name in the directory of keys, and content. ``members``: the store's members, as NAME=URL.
     ``settings``: what all control planes have in common."""
 
@@ -40,10 +40,10 @@ class Parcel:
 
 def shared(settings: Settings) -> dict[str, Any]:
     """The settings that a new control plane inherits."""
-    return meant_for(PLANES, asdict(settings))
+    return settings_for(PLANES, asdict(settings))
 
 
-def read_files(layout: Layout, names: Sequence[str] = (*CAS, *FOR_ETCD)) -> dict[str, bytes]:
+def read_files(layout: Layout, names: Sequence[str] = (*CA_FILES, *ETCD_FILES)) -> dict[str, bytes]:
     """The files that all control planes of the cluster have in common. Raises OSError."""
     paths = [*(layout.pki / name for name in names), layout.signing_key, layout.encryption]
     return {path.name: path.read_bytes() for path in paths if path.exists()}
@@ -54,7 +54,7 @@ def new_key() -> str:
     return os.urandom(KEY_BYTES).hex()
 
 
-def seal(bundle: Parcel, key: str) -> bytes:
+def seal(bundle: JoinBundle, key: str) -> bytes:
     """Encrypt a bundle."""
     files = {name: b64encode(content).decode() for name, content in bundle.files.items()}
     text = json.dumps({"files": files, "members": [*bundle.members], "settings": dict(bundle.settings)})
@@ -62,7 +62,7 @@ def seal(bundle: Parcel, key: str) -> bytes:
     return nonce + AESGCM(bytes.fromhex(key)).encrypt(nonce, text.encode(), None)
 
 
-def unseal(sealed: bytes, key: str) -> Parcel:
+def unseal(sealed: bytes, key: str) -> JoinBundle:
     """Decrypt a bundle. Raises ValueError if ``key`` is not its key."""
     try:
         text = AESGCM(bytes.fromhex(key)).decrypt(sealed[:NONCE_BYTES], sealed[NONCE_BYTES:], None)
@@ -70,7 +70,7 @@ def unseal(sealed: bytes, key: str) -> Parcel:
         raise ValueError("it belongs to another token") from None
     fields: dict[str, Any] = json.loads(text)
     files = {name: b64decode(content) for name, content in fields["files"].items()}
-    return Parcel(files, fields["members"], meant_for(PLANES, fields["settings"]))
+    return JoinBundle(files, fields["members"], settings_for(PLANES, fields["settings"]))
 
 
 def path_of(token: jointokens.Token) -> str:

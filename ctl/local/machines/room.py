@@ -10,7 +10,7 @@ from ctl.local.state.layout import Layout
 from ctl.local.state.nodes import Node, nodes
 from ctl.local.state.settings import Settings, read_settings
 
-ANSWER_S = 3.0
+TIMEOUT_S = 3.0
 
 
 def check_ranges(layout: Layout, settings: Settings) -> None:
@@ -31,7 +31,7 @@ async def _list_nodes(layout: Layout, settings: Settings) -> Sequence[Any]:
     from protos.k8s import core_v1_pb2 as core
 
     with suppress(errors.ApiError):
-        async with Client(settings.address("apiserver"), tls=layout.admin_tls(), timeout_s=ANSWER_S) as client:
+        async with Client(settings.address("apiserver"), tls=layout.admin_tls(), timeout_s=TIMEOUT_S) as client:
             return (await client.list(core.Node)).items
     return []
 

@@ -64,7 +64,7 @@ from knarr.linux.mount import mount, mount_sysfs
 from knarr.linux.paths import Held
 from knarr.stored import from_stored
 
-HOLDER = Path(__file__).with_name("holder.py")
+KEEPER_SCRIPT = Path(__file__).with_name("holder.py")
 NAMESPACES = (
     linux.CLONE_NEWUSER
     | linux.CLONE_NEWNET
@@ -89,7 +89,7 @@ class Record:
     @property
     def holder(self) -> Process:
         """The namespace keeper. After a reboot, another program may have its pid and start time."""
-        is_keeper = any(word.endswith(f"/{HOLDER.name}") for word in processes.command_line(self.pid))
+        is_keeper = any(word.endswith(f"/{KEEPER_SCRIPT.name}") for word in processes.command_line(self.pid))
         return Process(self.pid if is_keeper else 0, self.started_ticks)
 
     def has_sockets(self) -> bool:
@@ -169,7 +169,7 @@ def _enter(layout: Layout, before: Record) -> Record:
     """Join the cluster's namespaces, creating them first if there are none. Raises LabError."""
     record, is_fresh = before, False
     if not before.holder.alive():
-        if is_fresh := not (member := _member(layout)):
+        if is_fresh := not (member := _surviving_component(layout)):
             _kill_orphaned_pods(layout)
         record = _start_keeper(layout, before, member)
     try:
@@ -191,9 +191,9 @@ def read_record(layout: Layout) -> Record:
         return Record()
 
 
-def _member(layout: Layout) -> int:
+def _surviving_component(layout: Layout) -> int:
     """The pid of a component that has outlived the keeper, and so is still in the namespaces; 0 if there is none."""
-    return next((process.pid for file in layout.run.glob("*.pid") if (process := processes.recorded(file))), 0)
+    return next((process.pid for file in layout.run.glob("*.pid") if (process := processes.read_pid_file(file))), 0)
 
 
 def _kill_orphaned_pods(layout: Layout) -> None:
@@ -208,11 +208,11 @@ def _kill_orphaned_pods(layout: Layout) -> None:
 
 def _start_keeper(layout: Layout, before: Record, member: int) -> Record:
     """Start a keeper for new namespaces, or for those of the process ``member``. Raises LabError."""
-    ranges = before.ranges if member else ids.granted()
+    ranges = before.ranges if member else ids.subordinate_ranges()
     if before.ranges and not ranges:
         raise LabError(f"files in {layout.state_dir} belong to subordinate IDs that you no longer have: {ids.REMEDY}")
     scope = [] if member else limits.scope_command(boot.unit_name(layout))
-    argv = [*scope, sys.executable, "-I", "-S", str(HOLDER), str(layout.state_dir), str(NAMESPACES), str(member)]
+    argv = [*scope, sys.executable, "-I", "-S", str(KEEPER_SCRIPT), str(layout.state_dir), str(NAMESPACES), str(member)]
     quiet = subprocess.DEVNULL
     child = subprocess.Popen(argv, stdin=quiet, stdout=subprocess.PIPE, stderr=quiet, cwd="/", start_new_session=True)
     assert child.stdout is not None
@@ -227,13 +227,13 @@ def _start_keeper(layout: Layout, before: Record, member: int) -> Record:
     except BaseException as err:
         child.kill()
         child.wait()
-        raise _refusal(err) if isinstance(err, OSError) else err from None
+        raise _userns_error(err) if isinstance(err, OSError) else err from None
     keeper = processes.identify(child.pid) or Process(0, 0)
     has_cgroup = before.has_cgroup if member else bool(scope) and limits.can_join(child.pid)
     return Record(keeper.pid, keeper.started_ticks, has_cgroup, ranges, str(layout.run.absolute()))
 
 
-def _refusal(cause: OSError) -> LabError:
+def _userns_error(cause: OSError) -> LabError:
     return LabError(
         f"this host does not allow the user namespace that a rootless cluster needs ({cause.strerror}): "
         "'ctl doctor' shows how to fix this"
@@ -252,7 +252,7 @@ def _join(record: Record, is_fresh: bool) -> None:
         if is_fresh:
             _set_up_namespaces(record.has_cgroup)
     except OSError as err:
-        raise _refusal(err) from err
+        raise _userns_error(err) from err
     with suppress(PermissionError):
         os.chdir(cwd)  # setns(2) goes to the root directory
     os.environ.update({USER_VARIABLE: str(user), "HOME": str(home)})
@@ -304,7 +304,7 @@ def _clean_up(layout: Layout, owns_directory: bool) -> None:
                 directory.rmdir()
 
 
-def tell_differences(layout: Layout) -> None:
+def print_limitations(layout: Layout) -> None:
     """Print the limitations of a rootless cluster, and how to lift them. Print nothing for other clusters."""
     if not layout.rootless.exists():
         return

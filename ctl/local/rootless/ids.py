@@ -40,7 +40,7 @@ def mapping(own: int, ranges: Ranges) -> list[int]:
     return numbers
 
 
-def granted() -> dict[str, Ranges]:
+def subordinate_ranges() -> dict[str, Ranges]:
     """The user's subordinate IDs, for "uid" and "gid". Empty unless both kinds are granted, and newuidmap and
     newgidmap are installed and may gain their privileges."""
     if "NoNewPrivs:\t1" in Path("/proc/self/status").read_text(errors="replace"):

@@ -24,7 +24,7 @@ UNITS = CONFIG / "systemd/user" if IS_USER_UNIT else Path("/etc/systemd/system")
 RUNNING = Path("/run/systemd/system")
 """Exists while systemd is this host's init process (sd_booted(3))."""
 
-KEPT = ("http_proxy", "https_proxy", "no_proxy", "all_proxy", "ssl_cert_file", "ssl_cert_dir")
+SAVED_VARIABLES = ("http_proxy", "https_proxy", "no_proxy", "all_proxy", "ssl_cert_file", "ssl_cert_dir")
 """Environment variables, in upper or lower case, that ``ctl up`` saves for the components at boot."""
 
 UNIT = """\
@@ -54,7 +54,7 @@ TasksMax=infinity
 [Install]
 WantedBy=multi-user.target
 """
-USERS_UNIT = """\
+USER_UNIT = """\
 [Unit]
 Description=knarr cluster in {description}
 ConditionPathExists={settings}
@@ -94,7 +94,7 @@ def unit_text(layout: Layout, supervisor: Sequence[str], python_path: str = "") 
     variables = [f"PYTHONPATH={python_path}"] if python_path else []
     if IS_USER_UNIT and layout.is_default:  # the user's systemd may lack a variable of the user's shell
         variables.append(f"XDG_DATA_HOME={layout.state_dir.parent}")
-    return (USERS_UNIT if IS_USER_UNIT else UNIT).format(
+    return (USER_UNIT if IS_USER_UNIT else UNIT).format(
         description=state_dir.replace("%", "%%"),
         mounts=_quote(state_dir),
         # The value is the rest of the line, so it needs no quotes.
@@ -166,7 +166,7 @@ def start(layout: Layout) -> None:
     systemctl("start", "--no-block", unit_name(layout))
 
 
-def has(layout: Layout, pid: int) -> bool:
+def contains_process(layout: Layout, pid: int) -> bool:
     """Whether a process belongs to the cluster's unit."""
     try:
         groups = Path(f"/proc/{pid}/cgroup").read_text()
@@ -189,7 +189,7 @@ def systemctl(*words: str) -> None:
 def write_environment(layout: Layout, variables: Mapping[str, str]) -> None:
     """Save the proxy settings for the components at boot. They may contain a password, so only root may read the
     file."""
-    saved = {name: value for name, value in variables.items() if name.lower() in KEPT}
+    saved = {name: value for name, value in variables.items() if name.lower() in SAVED_VARIABLES}
     replace_file(layout.environment, json.dumps(saved, indent=2) + "\n", 0o600)
 
 

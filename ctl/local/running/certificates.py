@@ -10,7 +10,7 @@ from pathlib import Path
 from cryptography import x509
 
 from ctl.local.running import supervision
-from ctl.local.running.health import ANSWER_S
+from ctl.local.running.health import CHECK_TIMEOUT_S
 from ctl.local.state import pki
 from ctl.local.state.components import SERVING, Component
 from ctl.local.state.layout import PEER, STORE_CA, STORE_CLIENT, Layout
@@ -93,7 +93,7 @@ async def _fetch(address: str) -> x509.Certificate:
 
     def handshake() -> bytes:
         with (
-            socket.create_connection((host.strip("[]"), int(port)), ANSWER_S) as plain,
+            socket.create_connection((host.strip("[]"), int(port)), CHECK_TIMEOUT_S) as plain,
             context.wrap_socket(plain) as secure,
         ):
             return secure.getpeercert(binary_form=True) or b""

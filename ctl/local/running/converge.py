@@ -6,8 +6,8 @@ from collections.abc import Awaitable, Callable, Sequence
 from pathlib import Path
 
 from ctl.local.running import docker, health, processes, supervision
-from ctl.local.running.patience import patiently, waiting_for
-from ctl.local.running.ports import check_room
+from ctl.local.running.patience import wait_adjusted_for_load, waiting_for
+from ctl.local.running.ports import check_available
 from ctl.local.state.components import Component, audit_policy_file, components
 from ctl.local.state.errors import ComponentFailed, LabError, NotWritable
 from ctl.local.state.layout import Layout
@@ -23,9 +23,9 @@ STOP_GRACE_S = 5.0
 SOCKET_PATH_MAX = 107
 """Bytes of a unix socket's path: the size of ``sun_path`` without its terminating zero."""
 
-Say = Callable[[str], None]
+Reporter = Callable[[str], None]
 Launch = Callable[[Component, Layout], processes.Running]
-Then = Callable[[Sequence[str]], Awaitable[None]]
+ReadyCheck = Callable[[Sequence[str]], Awaitable[None]]
 """An additional condition to wait for. It gets the names of the components that were started."""
 
 
@@ -66,7 +66,7 @@ def missing(layout: Layout, desired: Sequence[Component]) -> list[Component]:
     Raises LabError if one is running with different flags. If only the version of knarr differs, the running component
     is accepted.
     """
-    absent, before = [], settled(layout)
+    absent, before = [], stored_command_lines(layout)
     for component in desired:
         process = processes.find(component, layout)
         if process is None:
@@ -79,7 +79,7 @@ def missing(layout: Layout, desired: Sequence[Component]) -> list[Component]:
     return absent
 
 
-def settled(layout: Layout) -> dict[str, Sequence[str]]:
+def stored_command_lines(layout: Layout) -> dict[str, Sequence[str]]:
     """The command line, without the interpreter, by which this version runs each component with the stored settings."""
     try:
         return {component.name: component.argv[1:] for component in components(layout, read_settings(layout))}
@@ -97,8 +97,8 @@ def changed_flags(component: Component, process: processes.Process) -> list[str]
 async def converge(
     layout: Layout,
     desired: Sequence[Component],
-    report: Say,
-    then: Then | None = None,
+    report: Reporter,
+    then: ReadyCheck | None = None,
     launch: Launch = supervision.launch,
 ) -> list[str]:
     """Start the components of ``desired`` that are not running, each after its dependencies. Wait until all are
@@ -108,7 +108,7 @@ async def converge(
     AddressTaken or NetworkTaken before it starts anything, later ComponentFailed (in a group) and what ``then`` raises.
     """
     absent = missing(layout, desired)
-    check_room(absent)
+    check_available(absent)
     ready = {component.name: asyncio.Event() for component in desired}
     started: list[processes.Running] = []
     try:
@@ -134,7 +134,7 @@ async def _bring_up(
     layout: Layout,
     ready: dict[str, asyncio.Event],
     started: list[processes.Running],
-    report: Say,
+    report: Reporter,
 ) -> None:
     for name in component.needs:
         if name in ready:
@@ -146,13 +146,13 @@ async def _bring_up(
         await _wait_healthy_or_exited(running, layout, log, since)
         report(f"{component.name} is up (pid {running.process.pid})")
     else:
-        await _healthy(component, layout, log, since)
+        await _wait_healthy(component, layout, log, since)
     ready[component.name].set()
 
 
 async def _wait_healthy_or_exited(running: processes.Running, layout: Layout, log: Path, since: int) -> None:
     """Wait until the component is healthy. Raises ComponentFailed as soon as its process exits, or on timeout."""
-    healthy = asyncio.create_task(_healthy(running.component, layout, log, since))
+    healthy = asyncio.create_task(_wait_healthy(running.component, layout, log, since))
     exited = asyncio.create_task(running.ended())
     try:
         await asyncio.wait((healthy, exited), return_when=asyncio.FIRST_COMPLETED)
@@ -164,11 +164,11 @@ async def _wait_healthy_or_exited(running: processes.Running, layout: Layout, lo
         exited.cancel()
 
 
-async def _healthy(component: Component, layout: Layout, log: Path, since: int) -> None:
+async def _wait_healthy(component: Component, layout: Layout, log: Path, since: int) -> None:
     try:
         healthy = health.wait_until_healthy(component, layout)
         with waiting_for(f"{component.name} to become healthy", log):
-            await patiently(healthy, lambda: processes.find(component, layout), HEALTH_DEADLINE_S)
+            await wait_adjusted_for_load(healthy, lambda: processes.find(component, layout), HEALTH_DEADLINE_S)
     except TimeoutError:
         reason = f"was not healthy after {HEALTH_DEADLINE_S:.0f} s"
         raise ComponentFailed(component.name, reason, log, processes.log_tail(log, since)) from None

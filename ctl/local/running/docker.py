@@ -116,7 +116,7 @@ def _action(name: str, layout: Layout) -> list[str]:
     return [sys.executable, "-P", "-m", "ctl.local.service", name, str(layout.state_dir.absolute())]
 
 
-async def pass_on(layout: Layout) -> None:
+async def serve_socket(layout: Layout) -> None:
     """The service: proxy the connections of systemd's socket to the engine, and exit when idle."""
     from cri_runtime.build.agent import join
 
@@ -129,7 +129,7 @@ async def pass_on(layout: Layout) -> None:
                 await join(layout.engine_socket, reader, writer)
             except (FileNotFoundError, ConnectionRefusedError):  # nothing was copied yet
                 async with starting:
-                    await programs.ended(programs.start(_action("runtime", layout)))
+                    await programs.wait_for_exit(programs.start(_action("runtime", layout)))
                 await join(layout.engine_socket, reader, writer)
         except OSError as err:
             print(f"a connection has failed: {err}", file=sys.stderr)

@@ -7,14 +7,14 @@ import time
 from pathlib import Path
 
 from cri_runtime.engine import SOCKET, arguments, own_socket
-from ctl.connecting.context import listens
+from ctl.connecting.context import is_listening
 from ctl.errors import unreachable
 from ctl.local.state.contents import check_unused
 from ctl.local.state.errors import LabError, NotWritable
 from ctl.local.state.layout import Layout
 from knarr.files import make_directory
 
-PATIENCE_S = 60.0
+TIMEOUT_S = 60.0
 
 
 def ensure_engine(layout: Layout, endpoint: str) -> Path:
@@ -26,7 +26,7 @@ def ensure_engine(layout: Layout, endpoint: str) -> Path:
     for candidate in (adjacent, path) if endpoint.endswith(f"/{layout.runtime_socket.name}") else (path,):
         if _responds(candidate):
             return candidate
-    if endpoint.startswith("unix://") and not listens(endpoint.removeprefix("unix://")):
+    if endpoint.startswith("unix://") and not is_listening(endpoint.removeprefix("unix://")):
         raise LabError(unreachable(endpoint, "nothing is listening there"))  # before creating anything
     try:
         check_unused(layout)
@@ -40,7 +40,7 @@ def ensure_engine(layout: Layout, endpoint: str) -> Path:
         child = subprocess.Popen(
             argv, stdin=subprocess.DEVNULL, stdout=log, stderr=log, cwd="/", start_new_session=True
         )
-    deadline = time.monotonic() + PATIENCE_S
+    deadline = time.monotonic() + TIMEOUT_S
     while not _responds(path):
         if child.poll() is not None or time.monotonic() > deadline:
             child.kill()
@@ -54,7 +54,7 @@ def _responds(path: Path) -> bool:
     """Whether an engine serves the socket. The request also keeps an idle one from exiting."""
     with socket.socket(socket.AF_UNIX) as probe:
         try:
-            probe.settimeout(PATIENCE_S)
+            probe.settimeout(TIMEOUT_S)
             probe.connect(str(path))
             probe.sendall(b"HEAD /_ping HTTP/1.0\r\n\r\n")
             return bool(probe.recv(1024))

@@ -15,7 +15,7 @@ from ctl.local.state.settings import Settings, read_settings
 from ctl.parsing import cli
 from knarr.linux import nft
 from knarr.linux.firewall import kernel, ruleset
-from knarr.linux.firewall.packets import Packet, of_pods, of_services
+from knarr.linux.firewall.packets import Packet, pod_packets, service_packets
 from knarr.linux.firewall.plan import Obstacle, foreseen
 from knarr.linux.netlink import NETLINK_NETFILTER, Netlink
 
@@ -29,7 +29,11 @@ def obstacles(settings: Settings) -> list[Obstacle]:
     """
     with suppress(OSError):
         active = [node for node in nodes(settings) if (kernel.DEVICES / node.bridge).exists()]
-        return kernel.look(list(_packets(settings, active, with_services=_has_proxy(settings)))) if active else []
+        return (
+            kernel.find_obstacles(list(_packets(settings, active, with_services=_has_proxy(settings))))
+            if active
+            else []
+        )
     return []
 
 
@@ -44,7 +48,7 @@ def _suffix(settings: Settings) -> str:
     return settings.service_cidr.partition("/")[0].replace(".", "_")
 
 
-def foreseen_obstacles(settings: Settings) -> list[Obstacle]:
+def predict_obstacles(settings: Settings) -> list[Obstacle]:
     """The filters that will drop packets of the cluster although it adds its own rules."""
     with suppress(OSError), Netlink(NETLINK_NETFILTER) as socket:
         return foreseen(kernel.read(socket), list(_packets(settings, nodes(settings))))
@@ -52,7 +56,7 @@ def foreseen_obstacles(settings: Settings) -> list[Obstacle]:
 
 
 @contextmanager
-def warned_of(layout: Layout) -> Iterator[None]:
+def firewall_warnings(layout: Layout) -> Iterator[None]:
     """Warn of such filters at the end of the block, even if it failed, because they may be the reason."""
     try:
         yield
@@ -66,9 +70,9 @@ def _packets(settings: Settings, cluster_nodes: Iterable[Node], with_services: b
     uplink, service = kernel.uplink(), settings.service_cidr.partition("/")[0]
     for node in (node for node in cluster_nodes if node.pod_cidr):
         pod = node.pod_cidr.partition("/")[0].removesuffix(".0") + ".2"
-        yield from of_pods(node.bridge, pod, uplink)
+        yield from pod_packets(node.bridge, pod, uplink)
         if with_services:
-            yield from of_services(node.bridge, pod, service, uplink)
+            yield from service_packets(node.bridge, pod, service, uplink)
 
 
 def remove(settings: Settings) -> None:

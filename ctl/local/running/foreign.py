@@ -14,7 +14,7 @@ from knarr.rpc.serving import open_channel
 from protos.cri import runtime_pb2 as cri
 from protos.cri.runtime_pb2_grpc import RuntimeServiceStub
 
-ANSWER_S = 5.0
+TIMEOUT_S = 5.0
 REMOVAL_S = 60.0
 OWNER = "knarr.dev/kubelet"
 """The annotation that marks this cluster's pods, see ``control.kubelet.decisions.state``."""
@@ -30,7 +30,7 @@ def endpoint_of(text: str, layout: Layout) -> str:
     return "" if Path(path) == layout.runtime_socket else f"unix://{path}"
 
 
-def chosen(layout: Layout, flag: str | None) -> str | None:
+def choose_runtime(layout: Layout, flag: str | None) -> str | None:
     """The runtime that the flag of ``ctl up`` names, as the setting; None without the flag. Raises LabError if a node
     would change its runtime: its pods and their addresses depend on it."""
     if not flag:
@@ -54,8 +54,8 @@ async def _check(endpoint: str) -> str:
     async with open_channel(endpoint) as channel:
         runtime: Any = RuntimeServiceStub(channel)
         try:
-            version = await runtime.Version(cri.VersionRequest(), timeout=ANSWER_S)
-            status = await runtime.Status(cri.StatusRequest(verbose=True), timeout=ANSWER_S)
+            version = await runtime.Version(cri.VersionRequest(), timeout=TIMEOUT_S)
+            status = await runtime.Status(cri.StatusRequest(verbose=True), timeout=TIMEOUT_S)
         except grpc.aio.AioRpcError as err:
             raise LabError(_describe_error(endpoint, err)) from err
     name = f"{version.runtime_name} {version.runtime_version}"
@@ -107,7 +107,7 @@ async def remove_pods(layout: Layout, settings: Settings) -> int:
             async with asyncio.TaskGroup() as tasks:
                 for id in own_ids:
                     tasks.create_task(_remove(runtime, id))
-            status = await runtime.Status(cri.StatusRequest(verbose=True), timeout=ANSWER_S)
+            status = await runtime.Status(cri.StatusRequest(verbose=True), timeout=TIMEOUT_S)
         except* grpc.aio.AioRpcError as group:
             err = group.exceptions[0]
             reason = _cause(err) if isinstance(err, grpc.aio.AioRpcError) else str(err)
@@ -115,7 +115,7 @@ async def remove_pods(layout: Layout, settings: Settings) -> int:
                 f"this node's pods are still in {settings.runtime}, which failed to remove them: start or repair it, "
                 f"and repeat this command ({reason})"
             ) from group
-    if directory := containerd.configurations_of(status.info):
+    if directory := containerd.cni_conf_dir(status.info):
         (directory / containerd.NETWORK).unlink(missing_ok=True)
     return len(own_ids)
 

@@ -14,7 +14,7 @@ from knarr.rpc.serving import TLS, open_channel
 RETRY_S = 0.05
 """Pause between requests to an HTTP component. It has no event for "it is up now", unlike a gRPC channel."""
 
-ANSWER_S = 10.0
+CHECK_TIMEOUT_S = 10.0
 """The timeout of a health check. A slow host needs seconds for a TLS connection."""
 
 FAST_RECONNECT = [("grpc.max_reconnect_backoff_ms", 200)]
@@ -43,7 +43,7 @@ async def _watch_until_serving(stub: health_pb2_grpc.HealthStub) -> bool:
     return False
 
 
-async def is_healthy(component: Component, layout: Layout, timeout_s: float = ANSWER_S) -> bool:
+async def is_healthy(component: Component, layout: Layout, timeout_s: float = CHECK_TIMEOUT_S) -> bool:
     """Whether ``component`` is serving now."""
     if component.probe is Probe.HTTP:
         return await _http_ok(component.address)
@@ -61,7 +61,7 @@ async def disk_trouble(store: Component, layout: Layout) -> str:
     from raftstore.client import Client
 
     async with Client([f"https://{store.address}"], store_tls(layout)) as client:
-        return await client.disk_trouble(ANSWER_S)
+        return await client.disk_trouble(CHECK_TIMEOUT_S)
 
 
 def _tls(component: Component, layout: Layout) -> TLS | None:

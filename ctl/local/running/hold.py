@@ -17,7 +17,7 @@ ACCEPT, DROP = nft.verdict(nft.ACCEPT), nft.verdict(nft.DROP)
 
 
 @contextmanager
-def held(settings: Settings) -> Iterator[None]:
+def hold_connections(settings: Settings) -> Iterator[None]:
     """Hold new connections to the cluster's services during the block. Older kernels refuse them."""
     with Netlink(NETLINK_NETFILTER) as kernel:
         with suppress(OSError):  # the kernel does not support temporary tables, or we may not filter packets
@@ -29,18 +29,18 @@ def table(settings: Settings) -> list[Request]:
     """The transaction that starts holding connections. Pure."""
     name, chain = f"{settings.bridge}_hold", "new"
     networks = [cidr for cidr in (settings.service_cidr, settings.load_balancer_cidr, settings.lan) if cidr]
-    drops = [_to(IPv4Network(cidr)) for cidr in networks]
+    drops = [_match_destination(IPv4Network(cidr)) for cidr in networks]
     drops.append([*nft.match_local_destination(), *nft.match_ports(*NODE_PORTS)])
     return nft.transaction(
         [
             nft.add_table(name, is_temporary=True),
             nft.add_base_chain(name, chain, "filter", nft.PRE_ROUTING, 0),
-            nft.add_rule(name, chain, *nft.match_underway(), ACCEPT),
+            nft.add_rule(name, chain, *nft.match_established(), ACCEPT),
             *(nft.add_rule(name, chain, *matches, DROP) for matches in drops),
         ]
     )
 
 
-def _to(network: IPv4Network) -> list[bytes]:
+def _match_destination(network: IPv4Network) -> list[bytes]:
     address, mask = network.network_address.packed, network.netmask.packed
     return [*nft.match_ipv4(), *nft.match_network("destination", address, mask)]

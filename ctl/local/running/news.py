@@ -33,7 +33,7 @@ def event_of(node: str, message: str, now: float) -> core.Event:
     return event
 
 
-async def tell(layout: Layout, messages: Sequence[str]) -> None:
+async def record_events(layout: Layout, messages: Sequence[str]) -> None:
     """Record an event for each message, once the apiserver is healthy. Raises TimeoutError, errors.ApiError."""
     settings = read_settings(layout)
     async with asyncio.timeout(DEADLINE_S):
@@ -46,6 +46,6 @@ async def tell(layout: Layout, messages: Sequence[str]) -> None:
 
 if __name__ == "__main__":
     try:
-        asyncio.run(tell(Layout(Path(sys.argv[1])), sys.argv[2:]))
+        asyncio.run(record_events(Layout(Path(sys.argv[1])), sys.argv[2:]))
     except (TimeoutError, errors.ApiError) as err:
         sys.exit(f"cannot record the event for a restart: {err}")

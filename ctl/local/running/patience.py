@@ -18,7 +18,9 @@ T = TypeVar("T")
 CHECK_INTERVAL_S = 2.0
 
 
-async def patiently(work: Coroutine[Any, Any, T], process: Callable[[], Process | None], deadline_s: float) -> T:
+async def wait_adjusted_for_load(
+    work: Coroutine[Any, Any, T], process: Callable[[], Process | None], deadline_s: float
+) -> T:
     """Await ``work``, which depends on ``process``. Raises TimeoutError if it is not done after ``deadline_s``.
 
     Time in which the process had to wait for the CPU or the disk does not count.
@@ -29,7 +31,9 @@ async def patiently(work: Coroutine[Any, Any, T], process: Callable[[], Process 
         while not (await asyncio.wait([task], timeout=CHECK_INTERVAL_S))[0]:
             running, now = process(), loop.time()
             cpu_s, is_waiting = children.activity(running.pid) if running else (0.0, False)
-            effective_s += rules.chance_s(now - checked_at, max(cpu_s - cpu_before_s, 0.0), is_waiting, slowness=1.0)
+            effective_s += rules.effective_wait_s(
+                now - checked_at, max(cpu_s - cpu_before_s, 0.0), is_waiting, slowness=1.0
+            )
             cpu_before_s, checked_at = cpu_s, now
             if effective_s >= deadline_s:
                 raise TimeoutError

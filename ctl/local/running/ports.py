@@ -19,12 +19,12 @@ from knarr.linux import compat
 
 TEARDOWN_DEADLINE_S = 60.0
 FLAG = "--port-offset"
-SHIFTS = range(0, 19_501, 300)
+PORT_OFFSETS = range(0, 19_501, 300)
 """Port offsets for clusters. With any two of them, no port of one cluster is a port of the other. The last one stays
 below the node ports of services."""
 
 
-def check_room(components: Sequence[Component]) -> None:
+def check_available(components: Sequence[Component]) -> None:
     """Check ports and network for components that are about to start. Raises AddressTaken, NetworkTaken."""
     check_ports(components)
     for component in components:
@@ -36,17 +36,19 @@ def check_ports(components: Iterable[Component]) -> None:
     for component in components:
         for address in component.listens:
             if not _can_bind(address):
-                owner = holder_of(int(address.rpartition(":")[2]))
-                raise AddressTaken(component.name, address, owner, as_typed(shifted(sys.argv[1:], free_shift())))
+                owner = find_listener(int(address.rpartition(":")[2]))
+                raise AddressTaken(
+                    component.name, address, owner, as_typed(with_port_offset(sys.argv[1:], free_shift()))
+                )
 
 
 def check_network(component: Component) -> None:
     """Raise NetworkTaken if ``component`` is a runtime whose bridge belongs to another cluster."""
-    if owner := network_holder(component):
+    if owner := network_owner(component):
         raise NetworkTaken(_flags(component.argv)["--bridge"], owner)
 
 
-def network_holder(component: Component) -> str:
+def network_owner(component: Component) -> str:
     """The root directory of another cluster's runtime that uses the same bridge; empty if there is none. A cluster on
     an external runtime is recognized by the service addresses of its proxy.
 
@@ -118,7 +120,7 @@ def _can_bind(address: str) -> bool:
     return True
 
 
-def shift_of(taken: Container[int], shifts: Iterable[int] = SHIFTS) -> int:
+def shift_of(taken: Container[int], shifts: Iterable[int] = PORT_OFFSETS) -> int:
     """The first offset that uses none of the ports ``taken``, or the last one if all do. Pure."""
     shift = 0
     for shift in shifts:
@@ -127,7 +129,7 @@ def shift_of(taken: Container[int], shifts: Iterable[int] = SHIFTS) -> int:
     return shift
 
 
-def shifted(words: Sequence[str], offset: int) -> list[str]:
+def with_port_offset(words: Sequence[str], offset: int) -> list[str]:
     """The given command line with ``--port-offset``, if it starts a cluster, else that of ``ctl up``. Pure."""
     if not {"up", "demo"} & set(words):
         words = ["up"]
@@ -145,7 +147,7 @@ def free_shift() -> int:
     return shift_of(reserved | {port for _, port, _ in _listeners()})
 
 
-def holder_of(port: int) -> str:
+def find_listener(port: int) -> str:
     """The process that listens on TCP ``port``, as ``program (pid N)``; empty if it cannot be seen."""
     inodes = {inode for _, listening_port, inode in _listeners() if listening_port == port}
     for pid in pids() if inodes else ():

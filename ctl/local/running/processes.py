@@ -94,12 +94,12 @@ def start(component: Component, layout: Layout) -> "Started":
             start_new_session=True,
         )
     process = identify(child.pid) or Process(child.pid, 0)
-    wait_for_words(process)
+    wait_for_command_line(process)
     _write_pid(layout.pid_file(component.name), process)
     return Started(component, process, child)
 
 
-def wait_for_words(process: Process) -> None:
+def wait_for_command_line(process: Process) -> None:
     """Return when the command line of a started process can be read, or the process has exited.
 
     Popen and posix_spawn(3) return while execve(2) still runs, before the kernel has stored the arguments.
@@ -164,7 +164,7 @@ def _write_pid(path: Path, process: Process) -> None:
 def find(component: Component, layout: Layout) -> Process | None:
     """The process of ``component``: from its pid file, or else by its command line, since a crash may lose the pid
     file."""
-    process = recorded(layout.pid_file(component.name))
+    process = read_pid_file(layout.pid_file(component.name))
     if process is not None:
         return process
     for pid in pids():
@@ -175,7 +175,7 @@ def find(component: Component, layout: Layout) -> Process | None:
     return None
 
 
-def recorded(path: Path) -> Process | None:
+def read_pid_file(path: Path) -> Process | None:
     """The process in a pid file, if it still runs."""
     try:
         process = from_stored(Process, json.loads(path.read_text()))

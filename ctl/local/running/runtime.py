@@ -17,9 +17,9 @@ from ctl.local.state.errors import LabError
 from ctl.local.state.layout import Layout
 from ctl.local.state.lock import exclusive
 from ctl.local.state.nodes import nodes
-from ctl.local.state.settings import Settings, settle
+from ctl.local.state.settings import Settings, resolve_settings
 
-WHAT = "using the node runtime"
+ACTION = "using the node runtime"
 
 
 def ensure_runtime(layout: Layout) -> str:
@@ -27,21 +27,21 @@ def ensure_runtime(layout: Layout) -> str:
 
     Raises LabError if it cannot be started.
     """
-    runtime = _runtime(layout, settle(layout))
+    runtime = _runtime(layout, resolve_settings(layout))
     if layout.runtime_socket.exists() and asyncio.run(is_healthy(runtime, layout)):
         return layout.runtime_endpoint
     if os.geteuid() != 0:
         return _start_in_namespaces(layout)
-    with inside(layout, WHAT), exclusive(layout):
-        settings = settle(layout)
+    with inside(layout, ACTION), exclusive(layout):
+        settings = resolve_settings(layout)
         runtime = _runtime(layout, settings)
         check_network(runtime)  # before creating anything
         prepare(layout, settings)
-        with supervision.present(layout) as is_new:
+        with supervision.ensure_running(layout) as is_new:
             _start(layout, runtime)
             if is_new:  # other components still run, but their supervisor is gone
                 all_components = components.components(layout, settings)
-                supervision.keep(
+                supervision.supervise(
                     layout, settings, [component for component in all_components if processes.find(component, layout)]
                 )
     print(f"started the node runtime of {layout.state_dir} ('ctl down' stops it)", file=sys.stderr)
@@ -61,6 +61,6 @@ def _runtime(layout: Layout, settings: Settings) -> Component:
 
 def _start(layout: Layout, runtime: Component) -> None:
     try:
-        asyncio.run(converge(layout, [runtime], lambda line: None, launch=supervision.launch_patiently))
+        asyncio.run(converge(layout, [runtime], lambda line: None, launch=supervision.launch_when_ready))
     except ExceptionGroup as group:
         raise LabError("; ".join(str(err) for err in group.exceptions)) from group

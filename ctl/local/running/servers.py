@@ -34,7 +34,7 @@ def store_tls(layout: Layout) -> "TLS":
     """The credentials for this host's store. Until ``ctl upgrade``, a store of an older version expects the admin's."""
     from ctl.local.running import processes  # imported late, because it loads asyncio
 
-    admin, process = layout.admin_tls(), processes.recorded(layout.pid_file("store"))
+    admin, process = layout.admin_tls(), processes.read_pid_file(layout.pid_file("store"))
     is_older = process is not None and f"--trusted-ca-file={admin.ca}" in processes.command_line(process.pid)
     return admin if is_older else layout.tls(STORE_CLIENT)
 
@@ -51,12 +51,12 @@ def api_servers(layout: Layout, settings: Settings) -> list[str]:
 
 async def other_nodes(layout: Layout, settings: Settings, **options: Any) -> list[Any]:
     """The nodes with knarr's kubelet on other hosts. Raises ApiError."""
-    from control.api.nodes import HOLLOW, is_ours, machine_of
+    from control.api.nodes import HOLLOW, host_address, runs_knarr_kubelet
     from protos.k8s.core_v1_pb2 import Node
 
     async with client_of(layout, settings, **options) as client:
         nodes = (await client.list(Node, label_selector=f"!{HOLLOW}")).items
-    return [node for node in nodes if is_ours(node) and machine_of(node) not in ("", settings.node_ip)]
+    return [node for node in nodes if runs_knarr_kubelet(node) and host_address(node) not in ("", settings.node_ip)]
 
 
 def kubelet_of(node: Any) -> str:

@@ -20,13 +20,13 @@ from ctl.local.state.components import Component, Probe
 from ctl.local.state.errors import LabError
 from ctl.local.state.layout import Layout
 from ctl.local.state.settings import Settings
-from ctl.supervisor.children import writable
+from ctl.supervisor.children import writable_log
 from ctl.supervisor.rules import BACKOFF_MAX_S, BACKOFF_SHORT_S
 from knarr.linux import compat
 
 NAME = "supervisor"
 PROGRAM = Path(__file__).parents[2] / NAME / "__main__.py"
-ANSWER_S = 10.0
+TIMEOUT_S = 10.0
 WARM_S = 600.0
 """How long a fork server may take to import all modules. Without one, components start by themselves."""
 FORKED_MIN = 3
@@ -60,7 +60,7 @@ def running(layout: Layout) -> processes.Process | None:
 
     Its child for health checks has the same command line, but is not a session leader.
     """
-    if (process := processes.recorded(layout.pid_file(NAME))) is not None:
+    if (process := processes.read_pid_file(layout.pid_file(NAME))) is not None:
         return process
     args = supervisor(layout).argv[1:]
     for pid in processes.pids():
@@ -71,7 +71,7 @@ def running(layout: Layout) -> processes.Process | None:
 
 
 def part_of(component: Component, layout: Layout, environment: Mapping[str, str]) -> dict[str, Any]:
-    """A component's description for the supervisor: the fields of ``ctl.supervisor.part.Part``. Pure."""
+    """A component's description for the supervisor: the fields of ``ctl.supervisor.part.ComponentSpec``. Pure."""
     tls = layout.admin_tls()
     is_urgent = not {"proxy", "cri_runtime"}.isdisjoint(component.argv)
     return {
@@ -89,7 +89,7 @@ def part_of(component: Component, layout: Layout, environment: Mapping[str, str]
 
 
 @contextmanager
-def present(layout: Layout) -> Iterator[bool]:
+def ensure_running(layout: Layout) -> Iterator[bool]:
     """Make sure that a supervisor runs; yields whether it is new. If the block fails, stop a new one again."""
     is_new = ensure(layout)
     try:
@@ -105,18 +105,18 @@ def ensure(layout: Layout) -> bool:
     program = supervisor(layout)
     by_systemd = boot.is_usable(layout)
     if (process := running(layout)) is not None:
-        if not by_systemd or boot.has(layout, process.pid):
+        if not by_systemd or boot.contains_process(layout, process.pid):
             return False
         stop(layout)  # replaced by one that systemd starts
     if by_systemd:
         boot.start(layout)
         return True
-    with Path(writable(str(layout.log(NAME)))).open("ab") as log:
+    with Path(writable_log(str(layout.log(NAME)))).open("ab") as log:
         env = processes.environment()  # it must read the same clock as the components, also under libfaketime
         child = subprocess.Popen(
             program.argv, stdin=subprocess.DEVNULL, stdout=log, stderr=log, cwd="/", env=env, start_new_session=True
         )
-    processes.wait_for_words(processes.identify(child.pid) or processes.Process(child.pid, 0))
+    processes.wait_for_command_line(processes.identify(child.pid) or processes.Process(child.pid, 0))
     return True
 
 
@@ -149,7 +149,7 @@ def warm(layout: Layout, absent: Sequence[Component]) -> None:
     if len(absent) >= FORKED_MIN:
         with waiting_for("Python to load the components"):
             _notify(
-                layout, {"do": "warm", "argv": fork_server(absent), "env": processes.environment()}, WARM_S, ANSWER_S
+                layout, {"do": "warm", "argv": fork_server(absent), "env": processes.environment()}, WARM_S, TIMEOUT_S
             )
 
 
@@ -162,13 +162,13 @@ def launch(component: Component, layout: Layout, connect_timeout_s: float = 0.0)
         return processes.start(component, layout)
     part = part_of(component, layout, processes.environment())
     process = processes.Process(**connection.request({"do": "start", "part": part}))
-    processes.wait_for_words(process)
+    processes.wait_for_command_line(process)
     return _Supervised(component, process, connection)
 
 
-def launch_patiently(component: Component, layout: Layout) -> processes.Running:
+def launch_when_ready(component: Component, layout: Layout) -> processes.Running:
     """Like ``launch``, but wait for a supervisor that may still be starting."""
-    return launch(component, layout, ANSWER_S)
+    return launch(component, layout, TIMEOUT_S)
 
 
 @dataclass(frozen=True)
@@ -192,7 +192,7 @@ class _Supervised:
         self.connection.close()
 
 
-def keep(layout: Layout, settings: Settings, desired: Sequence[Component]) -> None:
+def supervise(layout: Layout, settings: Settings, desired: Sequence[Component]) -> None:
     """Send the supervisor the components to keep running from now on. Raises LabError."""
     environment = processes.environment()
     parts = []
@@ -211,7 +211,7 @@ def keep(layout: Layout, settings: Settings, desired: Sequence[Component]) -> No
         "backups": [str(layout.backups), [] if settings.joined else backup, environment],
         "renewal": [_service("renew", layout), environment],
     }
-    if (connection := _connect(layout, ANSWER_S)) is None:
+    if (connection := _connect(layout, TIMEOUT_S)) is None:
         raise LabError(f"the supervisor does not respond: see {layout.log(NAME)}")
     connection.request(request)
     connection.close()
@@ -251,7 +251,7 @@ def interrupt(layout: Layout) -> None:
 
 
 def _notify(
-    layout: Layout, request: Mapping[str, Any], timeout_s: float = ANSWER_S, connect_timeout_s: float = 0.0
+    layout: Layout, request: Mapping[str, Any], timeout_s: float = TIMEOUT_S, connect_timeout_s: float = 0.0
 ) -> None:
     """Send an optional request, ignoring errors. The supervisor of an older version does not know it."""
     if (connection := _connect(layout, connect_timeout_s)) is not None:
@@ -275,7 +275,7 @@ class _Connection:
     def __init__(self, connected: socket.socket) -> None:
         self._socket, self._lines = connected, connected.makefile("rb")
 
-    def request(self, request: Mapping[str, Any], timeout_s: float = ANSWER_S) -> dict[str, Any]:
+    def request(self, request: Mapping[str, Any], timeout_s: float = TIMEOUT_S) -> dict[str, Any]:
         """Send the request and return the first response. Raises LabError if that is an error, or there is none."""
         self._socket.settimeout(timeout_s)
         try:
@@ -302,7 +302,7 @@ def _connect(layout: Layout, timeout_s: float = 0.0) -> _Connection | None:
     deadline = time.monotonic() + timeout_s
     while True:
         connection = socket.socket(socket.AF_UNIX)
-        connection.settimeout(ANSWER_S)
+        connection.settimeout(TIMEOUT_S)
         try:
             connection.connect(str(layout.supervisor_socket))
         except OSError:

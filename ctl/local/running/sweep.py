@@ -17,7 +17,7 @@ from pyroute2 import IPRoute
 from pyroute2.netlink.exceptions import NetlinkError
 
 from cri_runtime.cgroups.detect import NO_CGROUPS
-from ctl.local.running.ports import network_holder
+from ctl.local.running.ports import network_owner
 from ctl.local.state.components import POD_LOGS, runtime
 from ctl.local.state.layout import Layout
 from ctl.local.state.nodes import nodes
@@ -107,7 +107,7 @@ def leftovers(layout: Layout, settings: Settings) -> Iterator[str]:
     yield from (f"mount {point}" for point in mounts_below(layout))
     all_nodes = nodes(settings)
     yield from (f"cgroup {top}" for node in all_nodes for top in _pod_cgroups(node.files(layout)))
-    if network_holder(runtime(layout, settings, all_nodes[0])):
+    if network_owner(runtime(layout, settings, all_nodes[0])):
         return  # another cluster got this network while this one was down
     with IPRoute() as ip:
         yield from (f"route local {cidr} dev lo" for cidr, _ in _service_routes(ip, settings))

@@ -9,8 +9,8 @@ from dataclasses import replace
 from pathlib import Path
 
 from ctl.local.running import processes, supervision
-from ctl.local.running.converge import STOP_GRACE_S, Say, changed_flags, converge, settled
-from ctl.local.running.hold import held
+from ctl.local.running.converge import STOP_GRACE_S, Reporter, changed_flags, converge, stored_command_lines
+from ctl.local.running.hold import hold_connections
 from ctl.local.running.servers import api_servers, store_tls
 from ctl.local.state.components import Component, components
 from ctl.local.state.errors import LabError
@@ -19,13 +19,13 @@ from ctl.local.state.settings import Settings
 from knarr.ours import HOME, NAMES
 
 
-def outdated(layout: Layout, desired: Sequence[Component]) -> list[Component]:
+def find_outdated(layout: Layout, desired: Sequence[Component]) -> list[Component]:
     """The components to restart, in order: all running ones, if one of them has the flags of another version.
 
     Components whose flags differ because of new settings are not included. Call this before the new settings are
     stored.
     """
-    before = settled(layout)
+    before = stored_command_lines(layout)
     running = {component.name: process for component in desired if (process := processes.find(component, layout))}
     unchanged = [
         component
@@ -35,7 +35,7 @@ def outdated(layout: Layout, desired: Sequence[Component]) -> list[Component]:
     return unchanged if any(changed_flags(component, running[component.name]) for component in unchanged) else []
 
 
-def superseded(layout: Layout, desired: Sequence[Component]) -> list[Component]:
+def find_superseded(layout: Layout, desired: Sequence[Component]) -> list[Component]:
     """The running components that do not run the installed code: it has changed since they started, or is elsewhere."""
     changed_at, path, old = _changed_at(), os.environ.get("PYTHONPATH", ""), []
     for component in desired:
@@ -54,7 +54,9 @@ def _changed_at() -> float:
     return max(path.stat().st_ctime for path in files)
 
 
-def steps(old: Sequence[Component], all_components: Sequence[Component], together: bool) -> list[list[Component]]:
+def restart_groups(
+    old: Sequence[Component], all_components: Sequence[Component], together: bool
+) -> list[list[Component]]:
     """The components to replace, and which of them together. Pure.
 
     ``together``: the API server stops before its store does, so that clients fail over to another one at once, or
@@ -76,7 +78,7 @@ def steps(old: Sequence[Component], all_components: Sequence[Component], togethe
     return groups
 
 
-async def renew(layout: Layout, settings: Settings, old: Sequence[Component], report: Say) -> None:
+async def restart_components(layout: Layout, settings: Settings, old: Sequence[Component], report: Reporter) -> None:
     """Restart components one by one, each after the previous one is healthy. Pods and containers keep running, because
     their supervisors do.
 
@@ -85,25 +87,25 @@ async def renew(layout: Layout, settings: Settings, old: Sequence[Component], re
     """
     all_components = components(layout, settings)
     together = len(api_servers(layout, settings)) > 1 or store_tls(layout) == layout.admin_tls()
-    for step in steps(old, all_components, together):
+    for step in restart_groups(old, all_components, together):
         others = [
             component for component in all_components if component not in step and processes.find(component, layout)
         ]
-        supervision.keep(layout, settings, others)  # otherwise the supervisor would restart the old ones
+        supervision.supervise(layout, settings, others)  # otherwise the supervisor would restart the old ones
         running = [(component, process) for component in step if (process := processes.find(component, layout))]
         if not running:
             continue  # it has exited meanwhile; the caller starts missing components
         before = [replace(component, argv=processes.command_line(process.pid)) for component, process in running]
         is_proxy = step[0].name == "proxy"
         try:
-            with held(settings) if is_proxy else nullcontext():
+            with hold_connections(settings) if is_proxy else nullcontext():
                 for _, process in reversed(running):
                     # The next proxy adopts the routes and rules of a killed one, so connections survive.
                     await processes.stop(process, STOP_GRACE_S, signal.SIGKILL if is_proxy else signal.SIGTERM)
-                await converge(layout, step, report, launch=supervision.launch_patiently)
+                await converge(layout, step, report, launch=supervision.launch_when_ready)
         except BaseException:
             with suppress(OSError, LabError):
                 for component in before:
                     supervision.launch(component, layout).release()
-                supervision.keep(layout, settings, [*others, *before])
+                supervision.supervise(layout, settings, [*others, *before])
             raise

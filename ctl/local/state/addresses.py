@@ -25,7 +25,7 @@ class Route(NamedTuple):
     gateway: IPv4Address | None
 
 
-def cards() -> dict[IPv4Interface, str]:
+def interfaces() -> dict[IPv4Interface, str]:
     """The addresses that other hosts may use, each with the name of its network interface."""
     with Netlink() as kernel:
         dump = Request(RTM_GETADDR, NLM_F_DUMP, IFADDRMSG.pack(socket.AF_INET, 0, 0, 0, 0), "list the addresses")
@@ -39,9 +39,9 @@ def cards() -> dict[IPv4Interface, str]:
     return addresses
 
 
-def card_of(address: str) -> str:
+def interface_of(address: str) -> str:
     """The name of the network interface with ``address``; empty if there is none."""
-    return next((name for candidate, name in cards().items() if str(candidate.ip) == address), "")
+    return next((name for candidate, name in interfaces().items() if str(candidate.ip) == address), "")
 
 
 def routes() -> list[Route]:
@@ -103,7 +103,7 @@ def reachable(endpoints: Iterable[str]) -> list[str]:
         return [endpoint for endpoint, is_open in zip(endpoints, pool.map(accepts, endpoints), strict=True) if is_open]
 
 
-def objection(lan: IPv4Network, own: Iterable[IPv4Interface], taken: Mapping[IPv4Address, str]) -> str:
+def range_error(lan: IPv4Network, own: Iterable[IPv4Interface], taken: Mapping[IPv4Address, str]) -> str:
     """Why services cannot have the addresses of ``lan``; empty if they can. Pure.
 
     ``own``: the addresses of this host. ``taken``: other addresses, each with its owner.

@@ -9,7 +9,7 @@ from pathlib import Path
 
 from ctl.local.state.errors import LabError
 from ctl.local.state.layout import Layout
-from knarr.files import DRAFT_SUFFIX, SHARED_DRAFT_PREFIX
+from knarr.files import SHARED_TEMP_PREFIX, TEMP_SUFFIX
 
 NAMES = frozenset(
     (
@@ -23,7 +23,7 @@ NAMES = frozenset(
 SCRATCH_PREFIX = ".scratch-"
 """For temporary directories, which a killed command leaves behind."""
 
-_DRAFTS = frozenset(Path(name).with_suffix(DRAFT_SUFFIX).name for name in NAMES)
+_DRAFTS = frozenset(Path(name).with_suffix(TEMP_SUFFIX).name for name in NAMES)
 _ENGINE_FILE = re.compile(r"[0-9a-f]{6}\.(?:sock|lock)")
 """The socket and the lock of an engine: see ``cri_runtime.engine.own_socket``."""
 
@@ -31,7 +31,7 @@ _ENGINE_FILE = re.compile(r"[0-9a-f]{6}\.(?:sock|lock)")
 def is_ours(path: Path) -> bool:
     """Whether knarr creates an entry with this name. Pure."""
     name = path.name
-    is_temporary = name in _DRAFTS or name.startswith((SCRATCH_PREFIX, SHARED_DRAFT_PREFIX))
+    is_temporary = name in _DRAFTS or name.startswith((SCRATCH_PREFIX, SHARED_TEMP_PREFIX))
     return name in NAMES or is_temporary or bool(_ENGINE_FILE.fullmatch(name))
 
 

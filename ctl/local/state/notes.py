@@ -147,7 +147,7 @@ def mark_current(layout: Layout) -> None:
 
 
 @contextmanager
-def reported(layout: Layout, report: Callable[[str], None]) -> Iterator[None]:
+def report_after(layout: Layout, report: Callable[[str], None]) -> Iterator[None]:
     """Report the notes that are due, after the block has started this version. Raises OSError."""
     past: list[str] = []
     with suppress(FileNotFoundError):

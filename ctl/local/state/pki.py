@@ -140,7 +140,7 @@ def ensure_docker_pki(directory: Path, settings: Settings) -> None:
             write_private(copy, content, durable=False)
 
 
-def exposed(directory: Path) -> list[Path]:
+def find_exposed_keys(directory: Path) -> list[Path]:
     """The keys in ``directory`` whose mode lets others than their owner read or write them. Raises OSError."""
     files = sorted(directory.iterdir()) if directory.is_dir() else []
     return [path for path in files if path.suffix != ".crt" and path.is_file() and path.stat().st_mode & 0o077]
@@ -148,7 +148,7 @@ def exposed(directory: Path) -> list[Path]:
 
 def protect(directory: Path) -> list[Path]:
     """Make ``directory`` and its keys private. Returns the keys that were not. Raises OSError."""
-    keys = exposed(directory)
+    keys = find_exposed_keys(directory)
     for path in keys:
         path.chmod(0o600)
     directory.chmod(0o700)
@@ -170,7 +170,7 @@ def issue_user(directory: Path, name: str, user: str, group: str) -> None:
     _issue(directory, Identity(name, user, group), _ensure_ca(directory, now), now)
 
 
-def make_pair(directory: Path, name: str) -> None:
+def create_self_signed(directory: Path, name: str) -> None:
     """Write a self-signed certificate and its key. Raises OSError."""
     _create_ca(directory, datetime.now(UTC), name)
 

@@ -11,7 +11,7 @@ from ipaddress import IPv4Address, IPv4Network, ip_address
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from ctl.local.state.addresses import card_of, cards, is_local, source_for
+from ctl.local.state.addresses import interface_of, interfaces, is_local, source_for
 from ctl.local.state.errors import LabError
 from ctl.local.state.layout import ETCD, STORE_CLIENT, Layout
 from ctl.local.state.lock import claim_network
@@ -341,7 +341,7 @@ def flags(first: str, last: str = "") -> Callable[..., Any]:
     return cli.options(*map(flag, names[names.index(first) : names.index(last or names[-1]) + 1]))
 
 
-def meant_for(receiver: str, values: Mapping[str, Any]) -> dict[str, Any]:
+def settings_for(receiver: str, values: Mapping[str, Any]) -> dict[str, Any]:
     """Those of the settings ``values`` that go to ``receiver``. Pure."""
     names = {field.name for field in fields(Settings) if receiver in field.metadata.get("to", ())}
     return {name: value for name, value in values.items() if name in names}
@@ -383,15 +383,15 @@ def write_settings(layout: Layout, settings: Settings) -> None:
     replace_file(layout.settings, json.dumps(non_default, indent=2) + "\n", durable=True)
 
 
-def settle(layout: Layout, **requested: Any) -> Settings:
+def resolve_settings(layout: Layout, **requested: Any) -> Settings:
     """The settings to use now: the stored or new ones, overridden by those in ``requested`` that are not None.
 
     Raises LabError if a name is not RFC 1123, a port would be out of range, or every network is taken.
     """
     try:
-        settings = read_settings(layout) if (is_stored := layout.settings.exists()) else _fresh()
+        settings = read_settings(layout) if (is_stored := layout.settings.exists()) else _default_settings()
     except PermissionError:
-        settings, is_stored = _fresh(), False
+        settings, is_stored = _default_settings(), False
     if (requested.get("nodes") or settings.nodes) < settings.nodes and layout.run.exists():
         raise LabError(f"there are {settings.nodes} nodes: to have fewer take the cluster down first ('ctl down')")
     if requested.get("hollow") == 0 < settings.hollow and layout.run.exists():
@@ -411,7 +411,7 @@ def settle(layout: Layout, **requested: Any) -> Settings:
     settings = _with_current_address(layout, _apply_published(layout, settings), requested.pop("node_ip", None))
     settings = replace(settings, **{key: value for key, value in requested.items() if value is not None})
     if not is_placed:
-        settings = beside(settings, offsets(but=layout.settings))
+        settings = avoid_port_collisions(settings, offsets(but=layout.settings))
     settings = replace(settings, tokens=settings.tokens or settings.rest)
     if os.geteuid() == 0 and not (is_stored and settings.has_node and layout.run.exists()):
         settings = replace(settings, has_node=may_isolate())
@@ -432,7 +432,7 @@ def _with_current_address(layout: Layout, settings: Settings, requested: str | N
     """The settings with the address that this host has now, or with ``requested``."""
     before, has_others = settings.node_ip, bool(settings.joined) or layout.servers.exists()
     address = requested or _current_address(settings, has_others, layout.run.exists())
-    updated = replace(settings, node_ip=address, card=card_of(address) or settings.card)
+    updated = replace(settings, node_ip=address, card=interface_of(address) or settings.card)
     if address == before:
         return updated
     former = [previous for previous in settings.addresses if previous != address]
@@ -449,14 +449,14 @@ def _current_address(settings: Settings, has_others: bool, is_running: bool) -> 
         return settings.node_ip if is_running else node_address()
     if is_local(settings.node_ip):
         return settings.node_ip
-    on_interface = [address for address, name in cards().items() if name == settings.card]
+    on_interface = [address for address, name in interfaces().items() if name == settings.card]
     if on_interface:
         return str(max(on_interface, key=lambda address: ip_address(settings.node_ip) in address.network).ip)
     has_interface = any(name == settings.card for _, name in socket.if_nameindex())
     return settings.node_ip if has_others and has_interface else source_for(settings.node_ip)
 
 
-def beside(settings: Settings, others: Container[int]) -> Settings:
+def avoid_port_collisions(settings: Settings, others: Container[int]) -> Settings:
     """The settings with ports that do not collide with those of clusters at the offsets ``others``. Pure.
 
     The two APIs are 1,000 ports apart. The steps differ, so that two ports that have both moved do not meet again.
@@ -511,9 +511,9 @@ def check(settings: Settings) -> Settings:
     return settings
 
 
-def _fresh() -> Settings:
+def _default_settings() -> Settings:
     # In a pod or a container of another cluster, the host's own address may be in the default ranges.
-    network = free_network(needed=[address.ip for address in cards()])
+    network = free_network(needed=[address.ip for address in interfaces()])
     return Settings(node_name=node_name_of(socket.gethostname()), node_ip=node_address(), network=network)
 
 

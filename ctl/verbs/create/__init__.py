@@ -2,10 +2,10 @@
 
 from collections.abc import Sequence
 
-from ctl.command import dry_run, filenames, named_files, output, saving, validation
+from ctl.command import dry_run, filenames, output, resolve_files, save_config, validation
 from ctl.connecting.context import Context
 from ctl.errors import CtlError
-from ctl.objects.learning import Learning
+from ctl.objects.learning import KindDiscovery
 from ctl.objects.manifests import read_manifests
 from ctl.parsing import cli
 from ctl.parsing.flags import refuse_with, warn_ignored
@@ -17,7 +17,7 @@ from ctl.verbs.create.storing import create_objects
 @dry_run
 @output()
 @validation
-@saving
+@save_config
 @cli.option("-l", "--selector", default="", metavar="LABELS", help="Label selector, such as app=web.")
 @cli.option("--raw", default="", metavar="PATH", help="Send the file to this path of Kubernetes' HTTP API.")
 def from_files(
@@ -33,7 +33,7 @@ def from_files(
     raw: str,
 ) -> None:
     """Create objects: 'ctl create -f FILE', or a kind, its name and flags: 'ctl create deployment web --image=web'."""
-    files = named_files(files, kustomization)
+    files = resolve_files(files, kustomization)
     if not files:
         raise CtlError("must specify one of -f and -k, or a kind: see 'ctl create -h'")
     if raw:
@@ -42,7 +42,7 @@ def from_files(
         refuse_with("--raw", {"--dry-run": dry_run != "none", "--output": output_format, "--selector": selector})
         warn_ignored("with --raw", {"--save-config": saves, "--validate": validate != "strict"})
         return send_raw(context, "POST", raw, files)
-    with Learning(context):
+    with KindDiscovery(context):
         manifests = read_manifests(files, recursive, validate, selector)
         if not manifests:
             raise CtlError("no objects passed to create")

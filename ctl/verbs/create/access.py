@@ -29,22 +29,22 @@ NAMES = cli.option(
 )
 
 
-def _words(texts: Sequence[str]) -> list[str]:
+def _split_commas(texts: Sequence[str]) -> list[str]:
     return list(dict.fromkeys(word.strip() for text in texts for word in text.split(",") if word.strip()))
 
 
 def _rules(verbs: Sequence[str], resources: Sequence[str], names: Sequence[str]) -> Iterator[rbac.PolicyRule]:
     """A rule per API group."""
-    if not _words(verbs):
+    if not _split_commas(verbs):
         raise CtlError("at least one verb must be specified")
-    if not _words(resources):
+    if not _split_commas(resources):
         raise CtlError("at least one resource must be specified")
     groups: dict[str, list[str]] = {}
-    for word in _words(resources):
+    for word in _split_commas(resources):
         group, plural = _resource(word)
         groups.setdefault(group, []).append(plural)
     for group, plurals in groups.items():
-        yield rbac.PolicyRule(verbs=_words(verbs), apiGroups=[group], resources=plurals, resourceNames=names)
+        yield rbac.PolicyRule(verbs=_split_commas(verbs), apiGroups=[group], resources=plurals, resourceNames=names)
 
 
 def _resource(word: str) -> tuple[str, str]:
@@ -89,7 +89,7 @@ def cluster_role(
     if resources or not urls:
         role.rules.extend(_rules(verbs, resources, names))
     if urls:
-        role.rules.add(verbs=_words(verbs), nonResourceURLs=_words(urls))
+        role.rules.add(verbs=_split_commas(verbs), nonResourceURLs=_split_commas(urls))
     return role
 
 

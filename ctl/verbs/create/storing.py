@@ -4,15 +4,15 @@ from collections.abc import Callable, Sequence
 from itertools import zip_longest
 from typing import Any
 
-from ctl.command import dry_run, output, saving
+from ctl.command import dry_run, output, save_config
 from ctl.connecting.context import Context
-from ctl.objects.learning import Learning
-from ctl.objects.manifests import place
+from ctl.objects.learning import KindDiscovery
+from ctl.objects.manifests import apply_namespace
 from ctl.parsing import cli
 from ctl.parsing.flags import implied_validation
 from ctl.printing.output import dry_run_note, echo_objects, parse_output
 from ctl.verbs.writing import write_each
-from knarr.rpc.calls import finish
+from knarr.rpc.calls import run_blocking
 
 
 def generator(name: str) -> Callable[[Callable[..., Any]], cli.Command]:
@@ -22,12 +22,12 @@ def generator(name: str) -> Callable[[Callable[..., Any]], cli.Command]:
         def command(
             context: Context, dry_run: str, output_format: str, saves: bool, validate: str | None, **flags: Any
         ) -> None:
-            with Learning(context):
+            with KindDiscovery(context):
                 create_objects(context, [function(**flags)], dry_run, output_format, saves)
 
         command.__doc__ = function.__doc__
         command.__dict__["parameters"] = function.__dict__.get("parameters", ())
-        return cli.Command(dry_run(output()(saving(implied_validation(command)))), name)
+        return cli.Command(dry_run(output()(save_config(implied_validation(command)))), name)
 
     return decorate
 
@@ -46,13 +46,13 @@ def create_objects(
     ``documents``: the JSON of objects that were read from files.
     """
     if saves:
-        from control.answers.applying import remember
+        from control.answers.applying import set_last_applied
 
         for obj, document in zip_longest(objects, documents):
             if mode != "client":
-                place(obj, context.current_namespace(), context.namespace is not None)
-            remember(obj, document)
-    finish(
+                apply_namespace(obj, context.current_namespace(), context.namespace is not None)
+            set_last_applied(obj, document)
+    run_blocking(
         _show(context, objects, output_format) if mode == "client" else _create(context, objects, mode, output_format)
     )
 
@@ -60,7 +60,7 @@ def create_objects(
 async def _show(context: Context, objects: Sequence[Any], output_format: str) -> None:
     for obj in objects:
         if context.namespace is not None:
-            place(obj, context.namespace, explicit=True)
+            apply_namespace(obj, context.namespace, explicit=True)
     text = echo_objects(parse_output(output_format), objects, "created", dry_run_note("client"))
     cli.echo(text, nl=False, raw=True)
 
@@ -69,7 +69,7 @@ async def _create(context: Context, objects: Sequence[Any], mode: str, output_fo
     namespace, explicit = context.current_namespace(), context.namespace is not None
 
     async def create_one(obj: Any) -> tuple[Any, str]:
-        place(obj, namespace, explicit)
+        apply_namespace(obj, namespace, explicit)
         obj.metadata.ClearField("resourceVersion")  # as kubectl does, so that the output of get can be created again
         return await client.create(obj, dry_run=mode == "server"), "created"
 

@@ -8,7 +8,7 @@ from ctl.parsing import cli
 from ctl.parsing.durations import parse_duration
 from ctl.parsing.flags import output
 from ctl.printing.output import format_objects, parse_output
-from knarr.rpc.calls import finish
+from knarr.rpc.calls import run_blocking
 from protos.k8s.authentication_v1_pb2 import TokenRequest
 
 BOUND = ("Pod", "Secret", "Node")
@@ -45,7 +45,7 @@ def token(
     if kind:
         reference = request.spec.boundObjectRef
         reference.apiVersion, reference.kind, reference.name, reference.uid = "v1", kind, bound, uid
-    finish(_print(context, name, request, output_format))
+    run_blocking(_print(context, name, request, output_format))
 
 
 async def _print(context: Context, name: str, request: TokenRequest, output_format: str) -> None:

@@ -4,7 +4,7 @@ import re
 from collections.abc import Sequence
 from typing import Any
 
-from ctl.command import dry_run, output, saving
+from ctl.command import dry_run, output, save_config
 from ctl.connecting.context import Context
 from ctl.errors import CtlError
 from ctl.objects.generators import check_name, check_port
@@ -71,7 +71,7 @@ def _template(template: core.PodTemplateSpec, name: str, image: str, command: Se
 @dry_run
 @output()
 @implied_validation
-@saving
+@save_config
 def job(
     context: Context,
     name: str,
@@ -90,7 +90,7 @@ def job(
         raise CtlError("cannot specify --from and command")
     obj = batch.Job(metadata={"name": check_name(name, "job")})
     if source:
-        calls.finish(_instantiate(context, source, obj))
+        calls.run_blocking(_instantiate(context, source, obj))
     else:
         _template(obj.spec.template, name, image, command, "Never")
     create_objects(context, [obj], dry_run, output_format, saves)

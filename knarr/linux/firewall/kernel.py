@@ -18,9 +18,9 @@ from knarr.linux.firewall import legacy, ruleset
 from knarr.linux.firewall.marks import accept
 from knarr.linux.firewall.packets import Packet
 from knarr.linux.firewall.plan import (
+    COMMENT_PREFIX,
     FIREWALLD,
-    OUR_TABLES,
-    OURS,
+    TABLE_PREFIX,
     Delete,
     Distrust,
     Insert,
@@ -54,7 +54,7 @@ STRUCTURE = frozenset({nft.NEWTABLE, nft.DELTABLE, nft.NEWCHAIN, nft.DELCHAIN, n
 """Messages about tables, chains and rules. Those about set elements are frequent, and ignored."""
 DEVICES = Path("/proc/sys/net/ipv4/conf")
 COMMAND_TIMEOUT_S = 20.0
-SETTLED_S = 0.05
+DEBOUNCE_S = 0.05
 """How long to wait after a change before reading the rules: a firewall that loads its rules makes many changes."""
 RECHECK_S, RECHECK_LEGACY_S = 60.0, 5.0
 """How often to check the rules without a notification. iptables-legacy sends none."""
@@ -115,7 +115,7 @@ class Firewall:
         return is_new
 
 
-def look(packets: Sequence[Packet]) -> list[Obstacle]:
+def find_obstacles(packets: Sequence[Packet]) -> list[Obstacle]:
     """Return the obstacles that currently drop ``packets``. Raises NetlinkError if the rules cannot be read."""
     with Netlink(NETLINK_NETFILTER) as kernel:
         return obstacles(read(kernel), packets)
@@ -166,7 +166,7 @@ def read(kernel: Netlink) -> list[Table]:
 
 def _is_foreign(message: Message) -> bool:
     """Whether a message is about a table of another program. The first attribute of each is the name of its table."""
-    return not message.payload.startswith(OUR_TABLES.encode(), 8)
+    return not message.payload.startswith(TABLE_PREFIX.encode(), 8)
 
 
 def _with_rules(kernel: Netlink, table: Table) -> Table:
@@ -261,7 +261,7 @@ async def follow(own: Container[str], check: Callable[[], Awaitable[object]]) ->
                 with suppress(TimeoutError):
                     async with asyncio.timeout(RECHECK_LEGACY_S):
                         await changed.wait()
-                        await asyncio.sleep(SETTLED_S)
+                        await asyncio.sleep(DEBOUNCE_S)
                 if not (changed.is_set() or has_legacy() or loop.time() - checked_at > RECHECK_S):
                     continue
                 checked_at = loop.time()
@@ -292,15 +292,15 @@ def _drain_notifications(sock: socket.socket, own: Container[str]) -> bool:
         except OSError as err:  # ENOBUFS: the socket's buffer overflowed, and notifications are lost
             changed = changed or err.errno == errno.ENOBUFS
             continue
-        changed = changed or any(matters(message, own) for _, message in split(data))
+        changed = changed or any(is_relevant(message, own) for _, message in split(data))
 
 
-def matters(message: Message, own: Container[str]) -> bool:
+def is_relevant(message: Message, own: Container[str]) -> bool:
     """Whether the change in this notification can block our packets. Pure."""
     kind = message.kind & 0xFF
     if message.kind >> 8 != nft.SUBSYSTEM or kind not in STRUCTURE:
         return False
-    if kind == nft.NEWRULE and OURS.encode() in message.payload:  # our rules in foreign chains only accept
+    if kind == nft.NEWRULE and COMMENT_PREFIX.encode() in message.payload:  # our rules in foreign chains only accept
         return False
     if kind == nft.DELTABLE and not _is_foreign(message):
         return text(parse_attrs(message.payload[4:])[1]) in own

@@ -10,7 +10,7 @@ from knarr.linux.firewall.marks import MARK
 ESTABLISHED, NEW = 1 << 1, 1 << 3
 """Connection states, as the kernel's bits."""
 NODE_PORT = 30000
-WORLD, WORLD_IPV6 = "192.0.2.1", "2001:db8::1"
+EXTERNAL, EXTERNAL_IPV6 = "192.0.2.1", "2001:db8::1"
 """Addresses outside the node: they are reserved for documentation, so no real host has them."""
 
 
@@ -22,8 +22,8 @@ class Packet:
     hook: int
     incoming: str = ""
     outgoing: str = ""
-    source: str = WORLD
-    destination: str = WORLD
+    source: str = EXTERNAL
+    destination: str = EXTERNAL
     port: int = 80
     state: int = NEW
     is_translated: bool = False
@@ -33,7 +33,7 @@ class Packet:
     @property
     def bridge(self) -> str:
         """The bridge of the pod that sends or receives the packet."""
-        return self.outgoing if self.source == WORLD else self.incoming
+        return self.outgoing if self.source == EXTERNAL else self.incoming
 
     @property
     def family(self) -> int:
@@ -44,7 +44,7 @@ class Packet:
     def network_header(self) -> bytes:
         """The IP header."""
         if self.family == nft.NFPROTO_IPV6:
-            source = self.source if ":" in self.source else WORLD_IPV6
+            source = self.source if ":" in self.source else EXTERNAL_IPV6
             addresses = ip_address(source).packed + ip_address(self.destination).packed
             return struct.pack("!IHBB", 6 << 28, 20, 6, 64) + addresses
         addresses = ip_address(self.source).packed + ip_address(self.destination).packed
@@ -56,11 +56,11 @@ class Packet:
         return struct.pack("!HHIIBBHHH", 50000, self.port, 0, 0, 0x50, 2, 65535, 0, 0)
 
 
-def of_pods(bridge: str, pod: str, uplink: str) -> tuple[Packet, ...]:
+def pod_packets(bridge: str, pod: str, uplink: str) -> tuple[Packet, ...]:
     """The packets that must pass for pods on ``bridge``. ``pod`` is the address of one of them; ``uplink`` is the
     device that leads out of the node."""
     pod_to_pod = Packet("pods cannot reach each other", nft.FORWARD, bridge, bridge, pod, pod)
-    external = WORLD_IPV6 if ":" in pod else WORLD
+    external = EXTERNAL_IPV6 if ":" in pod else EXTERNAL
     return (
         replace(pod_to_pod, consequence="pods cannot reach external hosts", outgoing=uplink, destination=external),
         pod_to_pod,
@@ -70,7 +70,7 @@ def of_pods(bridge: str, pod: str, uplink: str) -> tuple[Packet, ...]:
     )
 
 
-def of_services(bridge: str, pod: str, service: str, uplink: str) -> tuple[Packet, ...]:
+def service_packets(bridge: str, pod: str, service: str, uplink: str) -> tuple[Packet, ...]:
     """The packets that must reach the processes on the node that serve services; ``service`` is the address of one."""
     from_pod = Packet("pods cannot reach services and the cluster DNS", nft.INPUT, bridge, "", pod, service)
     consequence = "node ports are unreachable from other hosts"

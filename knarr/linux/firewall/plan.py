@@ -9,9 +9,9 @@ from knarr.linux.firewall.packets import Packet
 from knarr.linux.firewall.ruleset import Chain, Rule, Table
 from knarr.linux.firewall.verdicts import first_drop
 
-OURS = "knarr: "
+COMMENT_PREFIX = "knarr: "
 """The prefix of the comments of our rules; the rest of a comment is the rule's owner."""
-OUR_TABLES = "knarr_"
+TABLE_PREFIX = "knarr_"
 FIREWALLD = "firewalld"
 
 
@@ -72,10 +72,10 @@ def plan(tables: Iterable[Table], packets: Sequence[Packet], owner: str) -> list
     apply. A table that only its owner may change gets no rule: firewalld is asked to trust the bridge instead, and
     :func:`obstacles` reports what is still dropped.
     """
-    comment = OURS + owner
+    comment = COMMENT_PREFIX + owner
     steps: list[Step] = []
     for table, chain in filters(tables):
-        others = [rule for rule in chain.rules if not is_ours(rule)]
+        others = [rule for rule in chain.rules if not is_knarr_rule(rule)]
         # Check them without the mark: a saved and restored copy of the accept rule must not count.
         unmarked = [replace(packet, mark=0) for packet in _packets_entering(table, chain, packets)]
         drops = {packet: first_drop(table, chain, packet, others) for packet in unmarked}
@@ -93,7 +93,7 @@ def withdraw(tables: Iterable[Table], owner: str) -> list[Delete]:
         Delete(table, chain.name, rule.comment, rule.handle)
         for table, chain in filters(tables)
         for rule in reversed(chain.rules)  # deleting a legacy rule renumbers those after it
-        if rule.comment == OURS + owner
+        if rule.comment == COMMENT_PREFIX + owner
     ]
 
 
@@ -123,16 +123,16 @@ def remedy(table: Table, chain: Chain, packet: Packet) -> str:
 def filters(tables: Iterable[Table]) -> Iterator[tuple[Table, Chain]]:
     """Yield the foreign chains that packets enter after our tables have marked them."""
     for table in tables:
-        if table.name.startswith(OUR_TABLES):
+        if table.name.startswith(TABLE_PREFIX):
             continue
         for chain in table.chains.values():
             if chain.hook in (nft.INPUT, nft.FORWARD, nft.OUTPUT) and chain.priority > BEFORE:
                 yield table, chain
 
 
-def is_ours(rule: Rule) -> bool:
+def is_knarr_rule(rule: Rule) -> bool:
     """Whether the rule belongs to a knarr cluster on this host."""
-    return rule.comment.startswith(OURS)
+    return rule.comment.startswith(COMMENT_PREFIX)
 
 
 def _packets_entering(table: Table, chain: Chain, packets: Iterable[Packet]) -> Iterator[Packet]:
@@ -147,7 +147,7 @@ def _reconcile_chain(
     """Ensure that one rule with ``comment`` exists, before ``others[position]``; none if ``position`` is None."""
     own_rules = [rule for rule in chain.rules if rule.comment == comment]
     if len(own_rules) == 1 and position == sum(
-        not is_ours(rule) for rule in chain.rules[: chain.rules.index(own_rules[0])]
+        not is_knarr_rule(rule) for rule in chain.rules[: chain.rules.index(own_rules[0])]
     ):
         return
     for rule in reversed(own_rules):

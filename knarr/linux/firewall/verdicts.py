@@ -23,7 +23,7 @@ DEPTH_MAX = 16
 SILENT = frozenset({"counter", "log", "quota", "objref", "notrack", "dynset"})
 """Expressions that do not affect the verdict."""
 SILENT_TARGETS = frozenset({"LOG", "NFLOG", "AUDIT", "MARK", "CONNMARK", "TCPMSS", "ULOG"})
-ENDS = frozenset({"REJECT", "DROP", "TARPIT"})
+DROP_TARGETS = frozenset({"REJECT", "DROP", "TARPIT"})
 COMPARISONS: tuple[Callable[[bytes, bytes], bool], ...] = (
     operator.eq, operator.ne, operator.lt, operator.le, operator.gt, operator.ge,
 )  # fmt: skip
@@ -58,7 +58,7 @@ def first_drop(table: Table, chain: Chain, packet: Packet, rules: Sequence[Rule]
 
 def _follow(table: Table, rule: Rule, packet: Packet, depth: int) -> int | None:
     """Return DROP, ACCEPT, RETURN to skip the rest of the chain, or None to continue with the next rule."""
-    verdict = judge(rule.expressions, packet)
+    verdict = evaluate_rule(rule.expressions, packet)
     if verdict is None:
         return None
     code, target = verdict
@@ -78,7 +78,7 @@ def _walk(table: Table, chain: Chain | None, packet: Packet, depth: int) -> int 
     return None
 
 
-def judge(expressions: Iterable[Expression], packet: Packet) -> Verdict | None:
+def evaluate_rule(expressions: Iterable[Expression], packet: Packet) -> Verdict | None:
     """Return the verdict of one rule; None if it does not match or has no verdict."""
     registers = bytearray(80)
     try:
@@ -86,7 +86,7 @@ def judge(expressions: Iterable[Expression], packet: Packet) -> Verdict | None:
             if name == "immediate" and 2 in (data := parse_attrs(attributes[2])):
                 verdict = parse_attrs(data[2])
                 return number(verdict[1], signed=True), text(verdict.get(2, b""))
-            if name == "reject" or (name == "target" and text(attributes[1]) in ENDS):
+            if name == "reject" or (name == "target" and text(attributes[1]) in DROP_TARGETS):
                 return nft.DROP, ""
             if name in STEPS:
                 STEPS[name](attributes, registers, packet)

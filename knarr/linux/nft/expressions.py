@@ -107,7 +107,7 @@ def _match_state(bits: int) -> list[bytes]:
     return [load, _mask(R0, struct.pack("=I", bits)), _compare(R0, bytes(4), equal=False)]
 
 
-def match_underway() -> list[bytes]:
+def match_established() -> list[bytes]:
     """``ct state established,related``: not the first packet of its connection."""
     return _match_state(CT_ESTABLISHED | CT_RELATED)
 
@@ -185,7 +185,7 @@ def load_port(register: int) -> bytes:
     return _payload(2, 2, 2, register)
 
 
-def load_asked(register: int) -> list[bytes]:
+def load_original_destination(register: int) -> list[bytes]:
     """Load the original destination address, protocol and port, before translation, into this register and the next
     two."""
     to_server, keys = attr(3, b"\0"), enumerate((20, 10, 12), register)
@@ -213,7 +213,7 @@ def match_element(name: str, number: int, register: int, is_in: bool = True) -> 
     return _expression("lookup", attr(1, name), attr(2, be32(register)), attr(4, be32(number)), inverted)
 
 
-def remember(name: str, number: int, register: int, timeout_s: float, is_counted: bool = False) -> bytes:
+def update_set(name: str, number: int, register: int, timeout_s: float, is_counted: bool = False) -> bytes:
     """Keep the value at ``register`` in a dynamic set for ``timeout_s``. If the set is full, the rule ends."""
     body = [attr(1, name), attr(2, be32(number)), attr(3, be32(1)), attr(4, be32(register))]
     body.append(attr(6, struct.pack("!Q", int(timeout_s * 1000))))
@@ -232,7 +232,7 @@ def lookup_chain(name: str, number: int, register: int) -> bytes:
     return lookup(name, number, register, 0)
 
 
-def choose(count: int, register: int, is_random: bool = False) -> bytes:
+def numgen(count: int, register: int, is_random: bool = False) -> bytes:
     """``numgen inc mod COUNT``: store the next number below ``count``, or a random one, in native byte order."""
     return _expression("numgen", attr(1, be32(register)), attr(2, be32(count)), attr(3, be32(int(is_random))))
 
@@ -258,7 +258,7 @@ def keep_source() -> list[bytes]:
     return [load_ipv4("source", R0), to_itself]
 
 
-def spoil_acknowledgement() -> list[bytes]:
+def zero_tcp_ack() -> list[bytes]:
     """``tcp ackseq set 0``"""
     checksum_of_internet, checksum_offset = 1, 16
     target = attr(2, be32(2)) + attr(3, be32(8)) + attr(4, be32(4)) + attr(5, be32(R0))

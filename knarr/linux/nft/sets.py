@@ -33,7 +33,7 @@ from knarr.linux.nft.values import (
     verdict_value,
 )
 
-ELEMENTS = 500
+ELEMENTS_MAX = 500
 """The maximum number of set elements per message."""
 
 
@@ -78,7 +78,8 @@ def delete_values(table: str, name: str, keys: Iterable[bytes]) -> list[Request]
     """Delete entries of a map or a set. Fails with ENOENT if one does not exist."""
     key_list = list(keys)
     return [
-        delete_elements(table, name, key_list[start : start + ELEMENTS]) for start in range(0, len(key_list), ELEMENTS)
+        delete_elements(table, name, key_list[start : start + ELEMENTS_MAX])
+        for start in range(0, len(key_list), ELEMENTS_MAX)
     ]
 
 
@@ -88,7 +89,7 @@ def dump_elements(table: str, name: str) -> Request:
     return request(GETSETELEM, NLM_F_DUMP, body, f"list nftables set {name}")
 
 
-def counted(messages: Iterable[Message]) -> Iterator[tuple[bytes, int]]:
+def parse_counters(messages: Iterable[Message]) -> Iterator[tuple[bytes, int]]:
     """Yield the entries of a dumped set, each with its packet count."""
     for message in messages:
         encoded = parse_attrs(message.payload[4:]).get(3, b"")
@@ -128,7 +129,7 @@ def _fill(table: str, name: str, elements: list[bytes], is_new: bool = True) -> 
     """Split elements over several messages, because an attribute is limited to 64 KiB."""
     head, what = attr(1, table) + attr(2, name), f"fill nftables set {name}"
     flags = NLM_F_CREATE | (NLM_F_EXCL if is_new else 0)
-    parts = (elements[start : start + ELEMENTS] for start in range(0, len(elements), ELEMENTS))
+    parts = (elements[start : start + ELEMENTS_MAX] for start in range(0, len(elements), ELEMENTS_MAX))
     return [request(NEWSETELEM, flags, head + nested(3, *part), what) for part in parts]
 
 

@@ -11,7 +11,7 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
 
-    from knarr.rpc.http2.call import Call, Pieces, Refused, UnaryCall, prompt
+    from knarr.rpc.http2.call import Aborted, Call, Pieces, UnaryCall, fast_path
     from knarr.rpc.http2.channel import Channel
     from knarr.rpc.http2.outgoing import Broken, OutgoingStream, open_stream
     from knarr.rpc.http2.server import Server
@@ -29,11 +29,11 @@ __all__ = [
     "Channel",
     "OutgoingStream",
     "Pieces",
-    "Refused",
+    "Aborted",
     "Server",
     "UnaryCall",
     "open_stream",
-    "prompt",
+    "fast_path",
 ]
 
 

@@ -15,7 +15,7 @@ import grpc
 
 from knarr.rpc.http2 import headers
 from knarr.rpc.http2.core import Stream
-from knarr.rpc.http2.frames import ErrorCode, StreamFault
+from knarr.rpc.http2.frames import ErrorCode, H2StreamError
 from knarr.rpc.http2.headers import Head
 from knarr.rpc.http2.interfaces import ConnectionLike
 
@@ -31,7 +31,7 @@ class Pieces(list[bytes]):
     """An encoded response in parts, so that a large one need not be joined or copied."""
 
 
-class Refused(Exception):
+class Aborted(Exception):
     """``abort`` was called: the call ends with this status."""
 
     def __init__(self, code: grpc.StatusCode, text: str) -> None:
@@ -43,7 +43,7 @@ class Refused(Exception):
 F = TypeVar("F", bound=Callable[..., Any])
 
 
-def prompt(attempt: Callable[[Any, Any, bytes, "UnaryCall"], bool]) -> Callable[[F], F]:
+def fast_path(attempt: Callable[[Any, Any, bytes, "UnaryCall"], bool]) -> Callable[[F], F]:
     """Give a unary handler a non-blocking fast path, ``attempt(servicer, request, encoded, call)``.
 
     ``encoded`` is the request as it was received. ``attempt`` returns whether it takes over the call, which it or other
@@ -128,7 +128,7 @@ class Call(Stream, ABC):
         """Handle the client's half-close. Raises StreamFault if it comes in the middle of a message."""
         self.has_ended = True
         if self._buffer:
-            raise StreamFault(ErrorCode.PROTOCOL_ERROR, "the request ends within a message")
+            raise H2StreamError(ErrorCode.PROTOCOL_ERROR, "the request ends within a message")
         self.on_end()
 
     @abstractmethod
@@ -182,7 +182,7 @@ class Call(Stream, ABC):
         # Catch everything, like a main function: an error in the handler must end this call and no other.
         try:
             await handling(*args)
-        except Refused as refused:
+        except Aborted as refused:
             self.finish(refused.code, refused.text)
         except asyncio.CancelledError:
             self.finish(grpc.StatusCode.CANCELLED, "the server cancelled the call")
@@ -215,7 +215,7 @@ class Call(Stream, ABC):
 
     async def abort(self, code: grpc.StatusCode, details: str = "", trailing_metadata: Any = ()) -> NoReturn:
         """End the call with a status."""
-        raise Refused(code, details)
+        raise Aborted(code, details)
 
     async def write(self, message: Any) -> None:
         """Send one message, and wait until the client can take more."""
@@ -340,7 +340,7 @@ class StreamCall(Call):
         try:
             return self.handler.request_deserializer(message)
         except Exception as err:  # protobuf's DecodeError
-            raise Refused(grpc.StatusCode.INTERNAL, f"grpc: error unmarshalling request: {err}") from err
+            raise Aborted(grpc.StatusCode.INTERNAL, f"grpc: error unmarshalling request: {err}") from err
 
     def _stop(self, code: int) -> None:
         super()._stop(code)

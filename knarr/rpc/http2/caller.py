@@ -12,7 +12,7 @@ import hpack
 
 from knarr.rpc.http2 import frames, headers
 from knarr.rpc.http2.core import Events
-from knarr.rpc.http2.frames import FRAME_BYTES_MAX, WINDOW_MAX, ConnectionFault, ErrorCode
+from knarr.rpc.http2.frames import FRAME_BYTES_MAX, WINDOW_MAX, ErrorCode, H2ConnectionError
 from knarr.rpc.http2.replies import Reply, status_of
 from knarr.rpc.http2.writing import DATA_HEAD, Writer
 
@@ -22,7 +22,7 @@ _PING = b"alive?\0\0"
 LOST = "the connection was lost"
 
 
-class Caller(asyncio.Protocol, Events):
+class ClientConnection(asyncio.Protocol, Events):
     """One connection to a server. A server that is silent during a call is pinged, and dropped if it stays silent."""
 
     def __init__(self, silence_s: float, patience_s: float, ends_at_goodbye: bool = False) -> None:
@@ -139,7 +139,7 @@ class Caller(asyncio.Protocol, Events):
         self._last_received_at = self._loop.time()
         try:
             self._writer.receive(data)
-        except (ConnectionFault, hpack.HPACKError) as err:
+        except (H2ConnectionError, hpack.HPACKError) as err:
             self._abort(f"the server does not speak HTTP/2: {err}")
 
     # -- core.Events ---------------------------------------------------------------------------------------------
@@ -220,14 +220,16 @@ class Caller(asyncio.Protocol, Events):
         self.close()
 
 
-async def connect(target: str, tls: ssl.SSLContext | None, *options: Any) -> Caller:
+async def connect(target: str, tls: ssl.SSLContext | None, *options: Any) -> ClientConnection:
     """Connect to ``host:port`` or ``unix:///path``. ``options`` are those of Caller. Raises OSError."""
     loop = asyncio.get_running_loop()
     if target.startswith("unix:"):
         path = target.removeprefix("unix:").replace("//", "", 1)
-        return (await loop.create_unix_connection(lambda: Caller(*options), path))[1]
+        return (await loop.create_unix_connection(lambda: ClientConnection(*options), path))[1]
     host, _, port = target.rpartition(":")
     host = host.strip("[]")
     name = host if tls is not None else None
-    connecting = loop.create_connection(lambda: Caller(*options), host, int(port), ssl=tls, server_hostname=name)
+    connecting = loop.create_connection(
+        lambda: ClientConnection(*options), host, int(port), ssl=tls, server_hostname=name
+    )
     return (await connecting)[1]

@@ -14,7 +14,7 @@ from typing import Any, Self
 import grpc
 
 from knarr.rpc.http2 import headers
-from knarr.rpc.http2.caller import Caller, connect
+from knarr.rpc.http2.caller import ClientConnection, connect
 from knarr.rpc.http2.replies import Reply
 from knarr.rpc.targets import NOT_CONNECTED, target_of
 from knarr.rpc.tls import TLS, Reloading
@@ -24,7 +24,7 @@ Metadata = Iterable[tuple[str, str | bytes]]
 CONNECT_S = 20.0
 """The connection timeout, TLS included. If the server is down, the kernel reports that immediately; if it is slow, each
 retry would make it slower."""
-SILENCE_S, PATIENCE_S = 30.0, 10.0
+PING_INTERVAL_S, PING_TIMEOUT_S = 30.0, 10.0
 """The idle time after which a server is pinged, and the timeout for its response, in seconds."""
 RETRY_S = 0.1
 TRIES = 3
@@ -43,8 +43,8 @@ class Channel:
         """``address``: ``host:port`` or ``unix:///path``. Raises OSError for certificates that cannot be used."""
         self._target = target_of(address)
         self._tls = Reloading(tls, tls.client_context) if tls is not None else None
-        self._caller: Caller | None = None
-        self._connecting: asyncio.Task[Caller] | None = None
+        self._caller: ClientConnection | None = None
+        self._connecting: asyncio.Task[ClientConnection] | None = None
         self._heads: dict[tuple[Any, ...], bytes] = {}
         self._is_closed = False
 
@@ -120,7 +120,7 @@ class Channel:
 
     async def start(
         self, head: bytes, message: bytes | None, timeout_s: float | None, waits: bool
-    ) -> tuple[Caller, Reply]:
+    ) -> tuple[ClientConnection, Reply]:
         """Start a call. Raises AioRpcError without a connection; with ``waits``, only after the timeout."""
         caller = self._caller
         if caller is not None and caller.quiet_s > QUIET_S:
@@ -130,7 +130,7 @@ class Channel:
             caller = await self._get_connection(timeout_s, waits)
         return caller, caller.start(head, message, timeout_s)
 
-    async def _get_connection(self, timeout_s: float | None, waits: bool) -> Caller:
+    async def _get_connection(self, timeout_s: float | None, waits: bool) -> ClientConnection:
         """Return the connection. Concurrent calls share one connection attempt."""
         loop = asyncio.get_running_loop()
         deadline = None if timeout_s is None else loop.time() + timeout_s
@@ -150,16 +150,18 @@ class Channel:
                     raise _error(grpc.StatusCode.UNAVAILABLE, f"{NOT_CONNECTED}; last error: {err}") from err
             await asyncio.sleep(RETRY_S)
 
-    def _on_connect_done(self, task: "asyncio.Task[Caller]") -> None:
+    def _on_connect_done(self, task: "asyncio.Task[ClientConnection]") -> None:
         self._connecting = None
         if not task.cancelled() and task.exception() is None:
             self._caller = task.result()
 
-    async def _connect(self) -> Caller:
+    async def _connect(self) -> ClientConnection:
         """Connect. Raises ConnectionError."""
         try:
             async with asyncio.timeout(CONNECT_S):
-                return await connect(self._target, self._tls.current() if self._tls else None, SILENCE_S, PATIENCE_S)
+                return await connect(
+                    self._target, self._tls.current() if self._tls else None, PING_INTERVAL_S, PING_TIMEOUT_S
+                )
         except OSError as err:
             # asyncio's own message repeats the address
             cause = os.strerror(err.errno) if isinstance(err, ConnectionError) and err.errno else str(err)
@@ -184,7 +186,7 @@ class Stream:
         self._head = channel.head(method, timeout, metadata)
         self._message = None if request is None else encode(request)
         self._limits = timeout, wait_for_ready
-        self._begun: tuple[Caller, Reply] | None = None
+        self._begun: tuple[ClientConnection, Reply] | None = None
         self._is_cancelled = False
 
     async def write(self, request: Any) -> None:
@@ -223,7 +225,7 @@ class Stream:
             caller.leave(reply)
         return True
 
-    async def _begin(self) -> tuple[Caller, Reply]:
+    async def _begin(self) -> tuple[ClientConnection, Reply]:
         if self._begun is None:
             if self._is_cancelled:
                 raise _error(grpc.StatusCode.CANCELLED, "the call was cancelled")

@@ -14,7 +14,7 @@ import grpc
 
 from knarr.rpc.http2 import frames
 from knarr.rpc.http2.call import Call
-from knarr.rpc.http2.frames import ConnectionFault, ErrorCode, StreamFault
+from knarr.rpc.http2.frames import ErrorCode, H2ConnectionError, H2StreamError
 from knarr.rpc.http2.interfaces import ServerLike
 from knarr.rpc.http2.receiving import STREAMS_MAX, Receiver
 from knarr.rpc.http2.sending import Sender
@@ -99,7 +99,7 @@ class Connection(asyncio.Protocol):
             self.sender.receive(data)
             if not was_greeted and self.sender.is_greeted and not self.sender.is_closed:
                 self._schedule_keepalive()
-        except ConnectionFault as err:
+        except H2ConnectionError as err:
             self._close_with_error(err)
 
     def eof_received(self) -> bool:
@@ -120,11 +120,11 @@ class Connection(asyncio.Protocol):
         """Count ``size`` more (or fewer) bytes of messages in memory. Raises StreamFault above the limit."""
         self._held += size
         if size > 0 and self._held > HELD_BYTES_MAX:
-            raise StreamFault(ErrorCode.ENHANCE_YOUR_CALM, "too many unfinished messages")
+            raise H2StreamError(ErrorCode.ENHANCE_YOUR_CALM, "too many unfinished messages")
 
     # -- for metrics ---------------------------------------------------------------------------------------------
 
-    def under_way(self) -> list[str]:
+    def in_flight(self) -> list[str]:
         """Return the methods of the running calls."""
         return [call.head.path for call in self.calls.values() if not call.done]
 
@@ -162,7 +162,7 @@ class Connection(asyncio.Protocol):
             self._timer.cancel()
         self._timer = self.loop.call_later(CLOSE_TIMEOUT_S, self._transport.abort)  # a client may never read the rest
 
-    def _close_with_error(self, err: ConnectionFault) -> None:
+    def _close_with_error(self, err: H2ConnectionError) -> None:
         log.info("connection refused", extra={"peer": self.peer, "cause": str(err)})
         if self.sender.is_greeted:
             self.sender.send(frames.goaway(self.sender.last_stream, err.code, str(err)))

@@ -8,7 +8,14 @@ avoids slow imports.
 from __future__ import annotations
 
 from knarr.rpc.http2 import frames
-from knarr.rpc.http2.frames import FRAME_BYTES_MAX, WINDOW_DEFAULT, WINDOW_MAX, ConnectionFault, ErrorCode, StreamFault
+from knarr.rpc.http2.frames import (
+    FRAME_BYTES_MAX,
+    WINDOW_DEFAULT,
+    WINDOW_MAX,
+    ErrorCode,
+    H2ConnectionError,
+    H2StreamError,
+)
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -24,13 +31,13 @@ TURN_BYTES_MAX = 1 << 20
 
 IDLE, OPEN, HALF_CLOSED, CLOSED = "idle", "open", "half-closed", "closed"
 """The states of a stream, as far as the peer's frames are concerned. In HALF_CLOSED the peer has ended its side."""
-FAULTS: dict[tuple[int, str], tuple[type[ConnectionFault | StreamFault], int]] = {
-    (frames.HEADERS, IDLE): (ConnectionFault, ErrorCode.PROTOCOL_ERROR),  # unless a client opens the stream with it
-    (frames.DATA, IDLE): (ConnectionFault, ErrorCode.PROTOCOL_ERROR),
-    (frames.RST_STREAM, IDLE): (ConnectionFault, ErrorCode.PROTOCOL_ERROR),
-    (frames.WINDOW_UPDATE, IDLE): (ConnectionFault, ErrorCode.PROTOCOL_ERROR),
-    (frames.HEADERS, HALF_CLOSED): (ConnectionFault, ErrorCode.STREAM_CLOSED),  # its block would not be decoded
-    (frames.DATA, HALF_CLOSED): (StreamFault, ErrorCode.STREAM_CLOSED),
+STATE_ERRORS: dict[tuple[int, str], tuple[type[H2ConnectionError | H2StreamError], int]] = {
+    (frames.HEADERS, IDLE): (H2ConnectionError, ErrorCode.PROTOCOL_ERROR),  # unless a client opens the stream with it
+    (frames.DATA, IDLE): (H2ConnectionError, ErrorCode.PROTOCOL_ERROR),
+    (frames.RST_STREAM, IDLE): (H2ConnectionError, ErrorCode.PROTOCOL_ERROR),
+    (frames.WINDOW_UPDATE, IDLE): (H2ConnectionError, ErrorCode.PROTOCOL_ERROR),
+    (frames.HEADERS, HALF_CLOSED): (H2ConnectionError, ErrorCode.STREAM_CLOSED),  # its block would not be decoded
+    (frames.DATA, HALF_CLOSED): (H2StreamError, ErrorCode.STREAM_CLOSED),
 }
 """The frames that a state does not allow (§5.1). Those of a CLOSED stream are dropped: they may have been in flight."""
 
@@ -198,7 +205,7 @@ class Core:
         offset, end, unpack = 0, len(data), frames.HEAD.unpack_from
         if not self.is_greeted:
             if not data.startswith(frames.PREFACE[:end]):
-                raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, "this port speaks HTTP/2")
+                raise H2ConnectionError(ErrorCode.PROTOCOL_ERROR, "this port speaks HTTP/2")
             if end < len(frames.PREFACE):
                 self._rest = data
                 return
@@ -208,18 +215,18 @@ class Core:
             start, id = offset + 9, id & WINDOW_MAX
             stop = start + (upper << 8 | lower)
             if stop - start > FRAME_BYTES_MAX:
-                raise ConnectionFault(ErrorCode.FRAME_SIZE_ERROR, "a frame is larger than allowed")
+                raise H2ConnectionError(ErrorCode.FRAME_SIZE_ERROR, "a frame is larger than allowed")
             if stop > end:
                 break
             offset = stop
             if not self.is_configured and (kind not in (frames.SETTINGS, frames.GOAWAY) or flags & frames.ACK):
-                raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, "the first frame must be SETTINGS")
+                raise H2ConnectionError(ErrorCode.PROTOCOL_ERROR, "the first frame must be SETTINGS")
             if self._block is not None and (kind != frames.CONTINUATION or id != self._block[0]):
-                raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, "a header block was interrupted")
+                raise H2ConnectionError(ErrorCode.PROTOCOL_ERROR, "a header block was interrupted")
             try:
                 if kind < len(_HANDLERS):  # unknown types are ignored (§5.5)
                     _HANDLERS[kind](self, flags, id, data[start:stop])
-            except StreamFault as err:
+            except H2StreamError as err:
                 self.send(frames.reset(id, err.code))
                 if (stream := self.streams.pop(id, None)) is not None:
                     self._events.on_reset(stream, err.code)
@@ -231,7 +238,7 @@ class Core:
             state = HALF_CLOSED if stream.has_ended else OPEN
         else:
             state = CLOSED if id & 1 and id <= self.last_stream else IDLE
-        if state is not OPEN and (error := FAULTS.get((kind, state))):
+        if state is not OPEN and (error := STATE_ERRORS.get((kind, state))):
             raise error[0](error[1], f"{frames.NAMES[kind]} on a stream that is {state}")
         return stream
 
@@ -244,9 +251,9 @@ class Core:
             return
         stream.received += len(payload)
         if stream.received > self._own_stream_window:
-            raise StreamFault(ErrorCode.FLOW_CONTROL_ERROR, "flow-control window exceeded")
+            raise H2StreamError(ErrorCode.FLOW_CONTROL_ERROR, "flow-control window exceeded")
         ends = stream.has_ended = bool(flags & frames.END_STREAM)
-        self._events.on_data(stream, frames.unpadded(flags, payload) if flags & frames.PADDED else payload, ends)
+        self._events.on_data(stream, frames.strip_padding(flags, payload) if flags & frames.PADDED else payload, ends)
 
     def _on_headers(self, flags: int, id: int, block: bytes) -> None:
         if flags & (frames.PADDED | frames.WITH_PRIORITY):
@@ -264,11 +271,11 @@ class Core:
 
     def _on_continuation(self, flags: int, id: int, payload: bytes) -> None:
         if self._block is None:
-            raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, "CONTINUATION without HEADERS")
+            raise H2ConnectionError(ErrorCode.PROTOCOL_ERROR, "CONTINUATION without HEADERS")
         _, first_flags, block, count = self._block
         block += payload
         if len(block) > frames.HEADER_LIST_BYTES_MAX or count >= CONTINUATIONS_MAX:
-            raise ConnectionFault(ErrorCode.ENHANCE_YOUR_CALM, "the headers are too large")
+            raise H2ConnectionError(ErrorCode.ENHANCE_YOUR_CALM, "the headers are too large")
         self._block = id, first_flags, block, count + 1
         if flags & frames.END_HEADERS:
             self._block = None
@@ -281,7 +288,7 @@ class Core:
         owner.window += credit
         if not credit or owner.window > WINDOW_MAX:
             code = ErrorCode.FLOW_CONTROL_ERROR if credit else ErrorCode.PROTOCOL_ERROR
-            raise (StreamFault if id else ConnectionFault)(code, "invalid window increment")
+            raise (H2StreamError if id else H2ConnectionError)(code, "invalid window increment")
         if id:
             return self.pump(self.streams[id])
         self.granted_bytes += credit
@@ -299,7 +306,7 @@ class Core:
                 for stream in self.streams.values():
                     stream.window += delta
                     if stream.window > WINDOW_MAX:
-                        raise ConnectionFault(ErrorCode.FLOW_CONTROL_ERROR, "a window grew too large")
+                        raise H2ConnectionError(ErrorCode.FLOW_CONTROL_ERROR, "a window grew too large")
         self.is_configured = True
         self.send(frames.frame(frames.SETTINGS, frames.ACK, 0, b""))
         self.pump_all()
@@ -316,7 +323,7 @@ class Core:
             before, self._reset_at = self._reset_at, self._clock()
             self._resets_left = min(self._resets_left + (self._reset_at - before) * RESETS_PER_S, RESETS_BURST) - 1
             if self._resets_left < 0:
-                raise ConnectionFault(ErrorCode.ENHANCE_YOUR_CALM, "too many resets")
+                raise H2ConnectionError(ErrorCode.ENHANCE_YOUR_CALM, "too many resets")
         if stream is not None:
             del self.streams[id]
             self._events.on_reset(stream, int.from_bytes(payload))
@@ -328,20 +335,20 @@ class Core:
     def _on_priority(self, flags: int, id: int, payload: bytes) -> None:
         _expect(frames.PRIORITY, id > 0, True)
         if len(payload) != 5:
-            raise StreamFault(ErrorCode.FRAME_SIZE_ERROR, "PRIORITY must have 5 bytes")
+            raise H2StreamError(ErrorCode.FRAME_SIZE_ERROR, "PRIORITY must have 5 bytes")
         if int.from_bytes(payload[:4]) & WINDOW_MAX == id:
-            raise StreamFault(ErrorCode.PROTOCOL_ERROR, "a stream cannot depend on itself")
+            raise H2StreamError(ErrorCode.PROTOCOL_ERROR, "a stream cannot depend on itself")
 
     def _on_push(self, flags: int, id: int, payload: bytes) -> None:
-        raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, "server push is disabled")
+        raise H2ConnectionError(ErrorCode.PROTOCOL_ERROR, "server push is disabled")
 
 
 def _expect(kind: int, is_valid_stream: bool, is_valid_size: bool) -> None:
     """Raise ConnectionFault for a frame on the wrong stream, or of the wrong size."""
     if not is_valid_stream:
-        raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, f"{frames.NAMES[kind]} on the wrong stream")
+        raise H2ConnectionError(ErrorCode.PROTOCOL_ERROR, f"{frames.NAMES[kind]} on the wrong stream")
     if not is_valid_size:
-        raise ConnectionFault(ErrorCode.FRAME_SIZE_ERROR, f"{frames.NAMES[kind]} of the wrong size")
+        raise H2ConnectionError(ErrorCode.FRAME_SIZE_ERROR, f"{frames.NAMES[kind]} of the wrong size")
 
 
 _HANDLERS = [

@@ -50,7 +50,7 @@ class ErrorCode:
     ENHANCE_YOUR_CALM = 11
 
 
-class ConnectionFault(Exception):
+class H2ConnectionError(Exception):
     """A connection error: the peer violated the protocol. The connection ends with GOAWAY."""
 
     def __init__(self, code: int, text: str) -> None:
@@ -58,7 +58,7 @@ class ConnectionFault(Exception):
         self.code = code
 
 
-class StreamFault(Exception):
+class H2StreamError(Exception):
     """A stream error: the peer violated the protocol on one stream. It ends with RST_STREAM; others continue."""
 
     def __init__(self, code: int, text: str) -> None:
@@ -90,15 +90,15 @@ def settings_frame(values: dict[int, int]) -> bytes:
 def parse_settings(payload: bytes) -> list[tuple[int, int]]:
     """The settings in a payload, in order (§6.5). Raises ConnectionFault for a bad length or value."""
     if len(payload) % 6:
-        raise ConnectionFault(ErrorCode.FRAME_SIZE_ERROR, "SETTINGS is not a multiple of 6 bytes")
+        raise H2ConnectionError(ErrorCode.FRAME_SIZE_ERROR, "SETTINGS is not a multiple of 6 bytes")
     settings = list(_SETTING.iter_unpack(payload))
     for name, value in settings:
         if name == SETTINGS_ENABLE_PUSH and value > 1:
-            raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, "ENABLE_PUSH must be 0 or 1")
+            raise H2ConnectionError(ErrorCode.PROTOCOL_ERROR, "ENABLE_PUSH must be 0 or 1")
         if name == SETTINGS_INITIAL_WINDOW_SIZE and value > WINDOW_MAX:
-            raise ConnectionFault(ErrorCode.FLOW_CONTROL_ERROR, "INITIAL_WINDOW_SIZE is too large")
+            raise H2ConnectionError(ErrorCode.FLOW_CONTROL_ERROR, "INITIAL_WINDOW_SIZE is too large")
         if name == SETTINGS_MAX_FRAME_SIZE and not FRAME_BYTES_MAX <= value <= 2**24 - 1:
-            raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, "MAX_FRAME_SIZE is out of bounds")
+            raise H2ConnectionError(ErrorCode.PROTOCOL_ERROR, "MAX_FRAME_SIZE is out of bounds")
     return settings
 
 
@@ -110,7 +110,7 @@ def window_update(stream: int, credit: int) -> bytes:
 def parse_window_update(payload: bytes) -> int:
     """Return the window increment (§6.9). The caller must reject 0. Raises ConnectionFault for a bad length."""
     if len(payload) != 4:
-        raise ConnectionFault(ErrorCode.FRAME_SIZE_ERROR, "WINDOW_UPDATE must have 4 bytes")
+        raise H2ConnectionError(ErrorCode.FRAME_SIZE_ERROR, "WINDOW_UPDATE must have 4 bytes")
     return _U32.unpack(payload)[0] & WINDOW_MAX
 
 
@@ -124,22 +124,22 @@ def goaway(last_stream: int, code: int, text: str = "") -> bytes:
     return frame(GOAWAY, 0, 0, _U32.pack(last_stream) + _U32.pack(code) + text.encode())
 
 
-def unpadded(flags: int, payload: bytes) -> bytes:
+def strip_padding(flags: int, payload: bytes) -> bytes:
     """The payload without its padding (§6.1). Raises ConnectionFault."""
     if not flags & PADDED:
         return payload
     if not payload or payload[0] >= len(payload):
-        raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, "the padding is longer than the frame")
+        raise H2ConnectionError(ErrorCode.PROTOCOL_ERROR, "the padding is longer than the frame")
     return payload[1 : len(payload) - payload[0]]
 
 
 def header_fragment(flags: int, stream: int, payload: bytes) -> bytes:
     """The part of the header block in a HEADERS payload (§6.2). Raises ConnectionFault."""
-    fragment = unpadded(flags, payload)
+    fragment = strip_padding(flags, payload)
     if not flags & WITH_PRIORITY:
         return fragment
     if len(fragment) < 5:
-        raise ConnectionFault(ErrorCode.FRAME_SIZE_ERROR, "HEADERS is too short for its priority")
+        raise H2ConnectionError(ErrorCode.FRAME_SIZE_ERROR, "HEADERS is too short for its priority")
     if _U32.unpack_from(fragment)[0] & WINDOW_MAX == stream:
-        raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, "a stream cannot depend on itself")
+        raise H2ConnectionError(ErrorCode.PROTOCOL_ERROR, "a stream cannot depend on itself")
     return fragment[5:]

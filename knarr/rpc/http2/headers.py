@@ -10,7 +10,7 @@ from typing import Generic, NamedTuple, TypeVar
 
 import hpack
 
-from knarr.rpc.http2.frames import HEADER_LIST_BYTES_MAX, ConnectionFault, ErrorCode, StreamFault
+from knarr.rpc.http2.frames import HEADER_LIST_BYTES_MAX, ErrorCode, H2ConnectionError, H2StreamError
 
 _CACHED_BLOCKS_MAX = 64
 _UNITS_S = {"H": 3600.0, "M": 60.0, "S": 1.0, "m": 1e-3, "u": 1e-6, "n": 1e-9}
@@ -75,19 +75,19 @@ class BlockReader(Generic[Meaning]):
         try:
             return [(bytes(name), bytes(value)) for name, value in self._decoder.decode(block, raw=True)]
         except hpack.OversizedHeaderListError as err:
-            raise ConnectionFault(ErrorCode.ENHANCE_YOUR_CALM, "the headers are too large") from err
+            raise H2ConnectionError(ErrorCode.ENHANCE_YOUR_CALM, "the headers are too large") from err
         except hpack.HPACKError as err:
-            raise ConnectionFault(ErrorCode.COMPRESSION_ERROR, f"bad header block: {err}") from err
+            raise H2ConnectionError(ErrorCode.COMPRESSION_ERROR, f"bad header block: {err}") from err
 
 
 class HeadReader(BlockReader[Head]):
     """Reads the header blocks of gRPC requests."""
 
     def __init__(self) -> None:
-        super().__init__(_head)
+        super().__init__(_parse_head)
 
 
-def _head(fields: list[tuple[bytes, bytes]]) -> Head:
+def _parse_head(fields: list[tuple[bytes, bytes]]) -> Head:
     """Check and sort the fields of a request (RFC 9113 §8.2, §8.3; gRPC over HTTP2). Raises StreamFault."""
     pseudo: dict[bytes, bytes] = {}
     regular: list[tuple[bytes, bytes]] = []
@@ -96,11 +96,11 @@ def _head(fields: list[tuple[bytes, bytes]]) -> Head:
             _check_field(name, value)
             regular.append((name, value))
         elif regular or name in pseudo or name not in _PSEUDO:
-            raise StreamFault(ErrorCode.PROTOCOL_ERROR, "a pseudo-header is unknown, repeated or out of order")
+            raise H2StreamError(ErrorCode.PROTOCOL_ERROR, "a pseudo-header is unknown, repeated or out of order")
         else:
             pseudo[name] = value
     if not pseudo.get(b":path") or b":method" not in pseudo or b":scheme" not in pseudo:
-        raise StreamFault(ErrorCode.PROTOCOL_ERROR, "a pseudo-header is missing")
+        raise H2StreamError(ErrorCode.PROTOCOL_ERROR, "a pseudo-header is missing")
     by_name = dict(regular)
     return Head(
         pseudo[b":path"].decode("latin-1"),
@@ -112,9 +112,9 @@ def _head(fields: list[tuple[bytes, bytes]]) -> Head:
 
 def _check_field(name: bytes, value: bytes) -> None:
     if not name or name != name.lower() or name in _CONNECTION_HEADERS:
-        raise StreamFault(ErrorCode.PROTOCOL_ERROR, "a header name that HTTP/2 forbids")
+        raise H2StreamError(ErrorCode.PROTOCOL_ERROR, "a header name that HTTP/2 forbids")
     if name == b"te" and value != b"trailers":
-        raise StreamFault(ErrorCode.PROTOCOL_ERROR, "te must be 'trailers' or absent")
+        raise H2StreamError(ErrorCode.PROTOCOL_ERROR, "te must be 'trailers' or absent")
 
 
 def _http_status(method: bytes, content_type: bytes) -> int:
@@ -132,7 +132,7 @@ def _timeout_s(text: bytes | None) -> float | None:
         return None
     digits, unit = text[:-1], text[-1:].decode("latin-1")
     if not digits.isdigit() or len(digits) > 8 or unit not in _UNITS_S:
-        raise StreamFault(ErrorCode.PROTOCOL_ERROR, "malformed grpc-timeout")
+        raise H2StreamError(ErrorCode.PROTOCOL_ERROR, "malformed grpc-timeout")
     return int(digits) * _UNITS_S[unit]
 
 
@@ -184,7 +184,7 @@ def trailers(code: int, text: str) -> bytes:
     """Encode the trailers that end a response (gRPC over HTTP2); ``text`` is sent percent-encoded."""
     if not code:
         return TRAILERS_OK
-    return literal(b"grpc-status", b"%d" % code) + literal(b"grpc-message", _percent(text))
+    return literal(b"grpc-status", b"%d" % code) + literal(b"grpc-message", _percent_encode(text))
 
 
 def request(authority: str, path: str, secure: bool) -> bytes:
@@ -210,6 +210,6 @@ def http_refusal(status: int) -> bytes:
     return _integer(_STATUS_NAME, 4, 0) + _text(b"%d" % status)
 
 
-def _percent(text: str) -> bytes:
+def _percent_encode(text: str) -> bytes:
     encoded = text.encode("utf-8", "replace")
     return b"".join(bytes((c,)) if 0x20 <= c <= 0x7E and c != 0x25 else b"%%%02X" % c for c in encoded)

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 
 from knarr.rpc.http2 import headers
-from knarr.rpc.http2.caller import Caller, connect
+from knarr.rpc.http2.caller import ClientConnection, connect
 from knarr.rpc.http2.replies import Reply
 
 if TYPE_CHECKING:
@@ -34,7 +34,7 @@ async def open_stream(url: str, path: str, tls: "TLS | None", silence_s: float, 
 class OutgoingStream:
     """A running call. A message is sent at once, or queued until the server's flow-control windows allow it."""
 
-    def __init__(self, caller: Caller, reply: Reply) -> None:
+    def __init__(self, caller: ClientConnection, reply: Reply) -> None:
         self._caller, self._reply = caller, reply
 
     async def ended(self) -> str:

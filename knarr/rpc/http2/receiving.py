@@ -7,7 +7,7 @@ import grpc
 
 from knarr.rpc.http2.call import Call, StreamCall, UnaryCall
 from knarr.rpc.http2.core import Events
-from knarr.rpc.http2.frames import ConnectionFault, ErrorCode, StreamFault
+from knarr.rpc.http2.frames import ErrorCode, H2ConnectionError, H2StreamError
 from knarr.rpc.http2.headers import HeadReader
 from knarr.rpc.http2.interfaces import ConnectionLike
 
@@ -26,12 +26,14 @@ class Receiver(Events):
         connection = self._connection
         head = self._heads.known.get(block) or self._heads.read(block)
         if connection.draining or len(connection.calls) >= STREAMS_MAX:
-            raise StreamFault(ErrorCode.REFUSED_STREAM, "no more calls")
+            raise H2StreamError(ErrorCode.REFUSED_STREAM, "no more calls")
         if head.http_status != 200:
             return connection.sender.refuse_http(id, head.http_status)
         handler = self._server.handlers_by_path.get(head.path) or self._server.find(head)
         if handler is None:
-            return connection.sender.refuse(id, grpc.StatusCode.UNIMPLEMENTED.value[0], _unknown(head.path))
+            return connection.sender.refuse(
+                id, grpc.StatusCode.UNIMPLEMENTED.value[0], _unknown_method_message(head.path)
+            )
         call = (StreamCall if handler.request_streaming else UnaryCall)(connection, id, head, handler)
         connection.calls[id] = call
         if ends:
@@ -41,9 +43,9 @@ class Receiver(Events):
         """See Events: trailers."""
         self._heads.skip(block)
         if stream is None:
-            raise ConnectionFault(ErrorCode.STREAM_CLOSED, "HEADERS on a closed stream")
+            raise H2ConnectionError(ErrorCode.STREAM_CLOSED, "HEADERS on a closed stream")
         if not ends:
-            raise StreamFault(ErrorCode.PROTOCOL_ERROR, "trailers must end the stream")
+            raise H2StreamError(ErrorCode.PROTOCOL_ERROR, "trailers must end the stream")
         stream.end()
 
     def on_data(self, stream: Call, data: bytes, ends: bool) -> None:
@@ -66,7 +68,7 @@ class Receiver(Events):
         self._connection.sender.forget(stream)
 
 
-def _unknown(path: str) -> str:
+def _unknown_method_message(path: str) -> str:
     """Return the error text of grpc-go, which etcd's clients recognize."""
     service, _, method = path.removeprefix("/").rpartition("/")
     return f"unknown method {method} for service {service}" if service else f"malformed method name: {path!r}"

@@ -110,9 +110,9 @@ class Server:
 
     # -- for metrics ---------------------------------------------------------------------------------------------
 
-    def under_way(self) -> Counter[str]:
+    def in_flight(self) -> Counter[str]:
         """Return the number of running calls, by method."""
-        return Counter(method for connection in self.connections for method in connection.under_way())
+        return Counter(method for connection in self.connections for method in connection.in_flight())
 
     def traffic(self) -> tuple[int, int]:
         """Return the bytes of messages received and sent."""

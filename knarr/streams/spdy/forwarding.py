@@ -7,7 +7,7 @@ import asyncio
 import logging
 from dataclasses import dataclass, field
 
-from knarr.streams.forwarding import INBOX_CHUNKS, Carry
+from knarr.streams.forwarding import INBOX_CHUNKS, ForwardConnection
 from knarr.streams.spdy.codec import REFUSED_STREAM, Data, Opened, Reset
 from knarr.streams.spdy.link import SpdyLink
 
@@ -16,7 +16,7 @@ log = logging.getLogger(__name__)
 PORT_FORWARD = "portforward.k8s.io"
 TUNNEL = "SPDY/3.1+portforward.k8s.io"
 """The WebSocket protocol whose messages carry a SPDY connection's bytes."""
-PAIRS = 256
+PAIRS_MAX = 256
 """How many connections one client may have open at a time."""
 
 
@@ -33,7 +33,7 @@ class Pair:
 class SpdyForwarder:
     """Forwards the connections of one SPDY client until the client disconnects."""
 
-    def __init__(self, link: SpdyLink, carry: Carry) -> None:
+    def __init__(self, link: SpdyLink, carry: ForwardConnection) -> None:
         self._link = link
         self._forward_connection = carry
         self._pairs: dict[str, Pair] = {}
@@ -57,7 +57,7 @@ class SpdyForwarder:
         kind, port = event.headers.get("streamtype", "").lower(), event.headers.get("port", "")
         request = event.headers.get("requestid", "") or f"port {port}"
         valid = kind in ("data", "error") and port.isdecimal() and 0 < int(port) < 65536
-        if not valid or (request not in self._pairs and len(self._pairs) >= PAIRS):
+        if not valid or (request not in self._pairs and len(self._pairs) >= PAIRS_MAX):
             await self._link.send(self._link.codec.reset(event.stream, REFUSED_STREAM))
             return
         pair = self._pairs.setdefault(request, Pair(int(port)))

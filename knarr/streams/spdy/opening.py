@@ -9,12 +9,12 @@ from urllib.parse import urlsplit
 from knarr.streams.spdy.link import SpdyLink
 from knarr.streams.transport import SocketStream
 
-ANSWER_BYTES = 64 << 10
+ERROR_BODY_BYTES = 64 << 10
 """How much of an error response's body is read."""
-ANSWER_S = 5.0
+ERROR_BODY_TIMEOUT_S = 5.0
 
 
-class Refused(Exception):
+class UpgradeRefused(Exception):
     """The server refused the upgrade. ``code`` is the HTTP status, ``str()`` the server's text."""
 
     def __init__(self, code: int, text: str) -> None:
@@ -53,16 +53,18 @@ async def _expect_upgrade(reader: asyncio.StreamReader) -> None:
         raise ConnectionResetError("the server did not send an HTTP/1.1 response") from err
     _, code, reason = (head.partition("\r\n")[0] + "  ").split(" ", 2)
     if code != "101":
-        raise Refused(int(code) if code.isdecimal() else 500, await _text(reader, head) or reason.strip())
+        raise UpgradeRefused(
+            int(code) if code.isdecimal() else 500, await _read_error_body(reader, head) or reason.strip()
+        )
 
 
-async def _text(reader: asyncio.StreamReader, head: str) -> str:
+async def _read_error_body(reader: asyncio.StreamReader, head: str) -> str:
     """Read the body of an error response."""
     fields = {name.strip().lower(): value.strip() for name, _, value in (x.partition(":") for x in head.split("\r\n"))}
     length = fields.get("content-length", "")
     if not length.isdecimal():
         return ""
     with suppress(TimeoutError, asyncio.IncompleteReadError):
-        async with asyncio.timeout(ANSWER_S):
-            return (await reader.readexactly(min(int(length), ANSWER_BYTES))).decode(errors="replace").strip()
+        async with asyncio.timeout(ERROR_BODY_TIMEOUT_S):
+            return (await reader.readexactly(min(int(length), ERROR_BODY_BYTES))).decode(errors="replace").strip()
     return ""

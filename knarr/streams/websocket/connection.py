@@ -31,7 +31,7 @@ CLOSE_TIMEOUT_S = 5.0
 NORMAL, PROTOCOL_ERROR, TOO_BIG = 1000, 1002, 1009
 
 
-class Broken(ConnectionError):
+class ConnectionBroken(ConnectionError):
     """The peer cannot be reached, or the connection is lost."""
 
 
@@ -117,7 +117,7 @@ class WebSocket:
         try:
             await send(self._writer, encode_frame(opcode, payload, masked=self._is_client))
         except ConnectionError as err:
-            raise Broken(str(err)) from err
+            raise ConnectionBroken(str(err)) from err
         self._touch()
 
     async def _next_message(self) -> bytes | None:
@@ -128,7 +128,7 @@ class WebSocket:
                 self.send_close()
                 return None
             if opcode == PING:
-                with suppress(Broken):  # a disconnected peer may have sent more data
+                with suppress(ConnectionBroken):  # a disconnected peer may have sent more data
                     await self._send_frame(PONG, payload)
             elif opcode in (TEXT, BINARY, CONTINUATION):
                 self._parts += payload

@@ -11,12 +11,12 @@ from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from urllib.parse import urlsplit
 
-from knarr.streams.websocket.connection import Broken, WebSocket
+from knarr.streams.websocket.connection import ConnectionBroken, WebSocket
 
 _ACCEPT_SUFFIX = "258EAFA5-E914-47DA-95CA-C5AB0DC85B11"
 
 
-class Refused(Exception):
+class UpgradeRefused(Exception):
     """The server refused to open a WebSocket; ``str()`` is its status and reason."""
 
 
@@ -47,7 +47,7 @@ async def connect(
             server_hostname=server_name if secure else None,
         )
     except OSError as err:
-        raise Broken(os.strerror(err.errno) if err.errno and err.errno > 0 else str(err)) from err
+        raise ConnectionBroken(os.strerror(err.errno) if err.errno and err.errno > 0 else str(err)) from err
     try:
         path = (parts.path or "/") + (f"?{parts.query}" if parts.query else "")
         protocol = await _handshake(reader, writer, parts.netloc, path, protocols)
@@ -75,12 +75,12 @@ async def _handshake(
     try:
         status, *lines = (await reader.readuntil(b"\r\n\r\n")).decode("latin-1").split("\r\n")
     except (asyncio.IncompleteReadError, asyncio.LimitOverrunError, ConnectionError) as err:
-        raise Broken("incomplete handshake response") from err
+        raise ConnectionBroken("incomplete handshake response") from err
     fields = {name.strip().lower(): value.strip() for name, _, value in (line.partition(":") for line in lines)}
     if not status.startswith("HTTP/1.1 101"):
-        raise Refused(status.partition(" ")[2])
+        raise UpgradeRefused(status.partition(" ")[2])
     if fields.get("sec-websocket-accept") != _accept(key):
-        raise Refused("Sec-WebSocket-Accept does not match the request")
+        raise UpgradeRefused("Sec-WebSocket-Accept does not match the request")
     return fields.get("sec-websocket-protocol", "")
 
 

@@ -3,13 +3,21 @@
 from collections.abc import Sequence
 from typing import Any
 
-from knarr.rpc.http2.frames import ErrorCode, StreamFault
+from knarr.rpc.http2.frames import ErrorCode, H2StreamError
 from knarr.rpc.http2.headers import RESPONSE, trailers
 from proxy.ingress.exchange import Exchange
 from proxy.ingress.http2.fields import response_block, trailers_block
 from proxy.ingress.http2.session import Session
 from proxy.ingress.http2.streams import Stream
-from proxy.ingress.messages import WITHOUT_BODY, Answer, Refusal, Request, answered, fault_of, value_of
+from proxy.ingress.messages import (
+    WITHOUT_BODY,
+    LocalResponse,
+    Request,
+    Response,
+    response_fields,
+    validate_request,
+    value_of,
+)
 from proxy.ingress.state import Listener, ServerState
 
 GRPC_STATUS = {401: 16, 403: 7, 404: 12, 421: 14, 500: 14, 502: 14, 503: 14, 504: 14}
@@ -24,7 +32,7 @@ class ClientSession(Session):
         self.state, self.listener, self.scheme, self.server_name = state, listener, listener.scheme, server_name
         self.address = ""
         self.heard_at = state.clock()
-        self._new: list[Visit] = []
+        self._new: list[Http2Exchange] = []
 
     @property
     def is_idle(self) -> bool:
@@ -50,8 +58,8 @@ class ClientSession(Session):
     def opened(self, id: int, head: Any) -> Stream:
         """See Session."""
         if not isinstance(head, Request):
-            raise StreamFault(ErrorCode.PROTOCOL_ERROR, "a request begins with its method")
-        exchange = Visit(self, id, head)
+            raise H2StreamError(ErrorCode.PROTOCOL_ERROR, "a request begins with its method")
+        exchange = Http2Exchange(self, id, head)
         self._new.append(exchange)
         self.streams[id] = exchange.stream
         return exchange.stream
@@ -64,7 +72,7 @@ class ClientSession(Session):
                 exchange.begin()
 
 
-class Visit(Exchange):
+class Http2Exchange(Exchange):
     """An HTTP/2 request and its response."""
 
     client: ClientSession
@@ -74,27 +82,27 @@ class Visit(Exchange):
         length = value_of(request.headers, b"content-length")
         self._left = int(length) if length is not None else None  # remaining bytes of the declared content-length
         self._head: tuple[int, list[tuple[bytes, bytes]]] | None = None  # yet to be sent
-        super().__init__(client, request, fault_of(request))
+        super().__init__(client, request, validate_request(request))
 
     # -- the request: streams.StreamHandler ----------------------------------------------------------------------
 
     def on_head(self, head: Any, is_end: bool) -> None:
         """See streams.StreamHandler. Trailers of requests are dropped."""
-        if not is_end or isinstance(head, Request | Answer):
-            raise StreamFault(ErrorCode.PROTOCOL_ERROR, "trailers end a request")
+        if not is_end or isinstance(head, Request | Response):
+            raise H2StreamError(ErrorCode.PROTOCOL_ERROR, "trailers end a request")
 
     def on_data(self, data: bytes) -> None:
         """See streams.StreamHandler."""
         if self._left is not None:
             self._left -= len(data)
             if self._left < 0:
-                raise StreamFault(ErrorCode.PROTOCOL_ERROR, "more than the content-length")
+                raise H2StreamError(ErrorCode.PROTOCOL_ERROR, "more than the content-length")
         self.body(data)
 
     def on_end(self) -> None:
         """See streams.StreamHandler."""
         if self._left:
-            raise StreamFault(ErrorCode.PROTOCOL_ERROR, "less than the content-length")
+            raise H2StreamError(ErrorCode.PROTOCOL_ERROR, "less than the content-length")
         self.end()
 
     def on_reset(self, code: int) -> None:
@@ -103,7 +111,7 @@ class Visit(Exchange):
 
     def on_room(self, is_full: bool) -> None:
         """See streams.StreamHandler."""
-        self.hold_back_backend(is_full)
+        self.throttle_backend(is_full)
 
     @property
     def has_chunks(self) -> bool:
@@ -112,14 +120,14 @@ class Visit(Exchange):
 
     # -- the response --------------------------------------------------------------------------------------------
 
-    def interim(self, response: Answer) -> None:
+    def interim(self, response: Response) -> None:
         """See Exchange."""
-        self.stream.head(response_block(response.status, answered(response)))
+        self.stream.head(response_block(response.status, response_fields(response)))
 
-    def head(self, response: Answer) -> None:
+    def head(self, response: Response) -> None:
         """See Exchange."""
         self.has_head = True
-        self._head = response.status, answered(response)
+        self._head = response.status, response_fields(response)
         if self.request.method == b"HEAD" or response.status in WITHOUT_BODY:
             self.finish()
 
@@ -147,7 +155,7 @@ class Visit(Exchange):
         if head is not None:
             self.stream.head(response_block(*head))
 
-    def _write_refusal(self, refusal: Refusal) -> None:
+    def _write_refusal(self, refusal: LocalResponse) -> None:
         kind = value_of(self.request.headers, b"content-type") or b""
         if kind.startswith(b"application/grpc") and refusal.status >= 400:
             return self.stream.head(RESPONSE + trailers(GRPC_STATUS.get(refusal.status, 13), refusal.text), is_end=True)
@@ -165,7 +173,7 @@ class Visit(Exchange):
     def _is_full(self) -> bool:
         return self.stream.is_full
 
-    def hold_back_client(self, is_full: bool) -> None:
+    def throttle_client(self, is_full: bool) -> None:
         """See Exchange."""
         self.stream.hold(is_full)
 

@@ -8,9 +8,9 @@ import re
 from collections.abc import Iterable
 from http import HTTPStatus
 
-from knarr.rpc.http2.frames import ErrorCode, StreamFault
+from knarr.rpc.http2.frames import ErrorCode, H2StreamError
 from knarr.rpc.http2.headers import literal
-from proxy.ingress.messages import Answer, Header, Request
+from proxy.ingress.messages import Header, Request, Response
 
 Fields = tuple[tuple[bytes, bytes], ...]
 """Names in lower case, and values."""
@@ -21,28 +21,28 @@ METHOD = re.compile(rb"[!#$%&'*+.^_`|~0-9A-Za-z-]+")
 TARGET = re.compile(rb"/[!-~\x80-\xff]*|\*")
 HOST = re.compile(rb"[!-~]*")
 
-OF_CONNECTION = frozenset((b"connection", b"keep-alive", b"proxy-connection", b"transfer-encoding", b"upgrade"))
-OF_REQUESTS = frozenset((b":method", b":scheme", b":path", b":authority"))
+CONNECTION_HEADERS = frozenset((b"connection", b"keep-alive", b"proxy-connection", b"transfer-encoding", b"upgrade"))
+REQUEST_PSEUDO_HEADERS = frozenset((b":method", b":scheme", b":path", b":authority"))
 
 
-def interpret(fields: list[tuple[bytes, bytes]]) -> Request | Answer | Fields:
+def interpret(fields: list[tuple[bytes, bytes]]) -> Request | Response | Fields:
     """Return the head of a request or a response, or trailers, which have no pseudo-headers. Raises StreamFault."""
     count = next((at for at, (name, _) in enumerate(fields) if not name.startswith(b":")), len(fields))
     pseudo, regular = dict(fields[:count]), fields[count:]
     if len(pseudo) != count or not all(_is_allowed(*field) for field in regular):
-        raise StreamFault(ErrorCode.PROTOCOL_ERROR, "malformed headers")
+        raise H2StreamError(ErrorCode.PROTOCOL_ERROR, "malformed headers")
     if not pseudo:
         return tuple(regular)
     status = pseudo.get(b":status")
     if status is None:
         return _request(pseudo, regular)
     if len(pseudo) > 1 or len(status) != 3 or not status.isdigit():
-        raise StreamFault(ErrorCode.PROTOCOL_ERROR, "malformed status")
-    return Answer(int(status), _phrase(int(status)), _headers(regular))
+        raise H2StreamError(ErrorCode.PROTOCOL_ERROR, "malformed status")
+    return Response(int(status), _phrase(int(status)), _headers(regular))
 
 
 def _is_allowed(name: bytes, value: bytes) -> bool:
-    if not NAME.fullmatch(name) or not VALUE.fullmatch(value) or name in OF_CONNECTION:
+    if not NAME.fullmatch(name) or not VALUE.fullmatch(value) or name in CONNECTION_HEADERS:
         return False
     return (name != b"te" or value == b"trailers") and (name != b"content-length" or value.isdigit())
 
@@ -52,13 +52,16 @@ def _request(pseudo: dict[bytes, bytes], regular: list[tuple[bytes, bytes]]) -> 
     hosts = {value for name, value in regular if name == b"host"}
     host = pseudo.get(b":authority") or next(iter(hosts), b"")
     is_valid = (
-        METHOD.fullmatch(method) and HOST.fullmatch(host) and not hosts - {host} and not pseudo.keys() - OF_REQUESTS
+        METHOD.fullmatch(method)
+        and HOST.fullmatch(host)
+        and not hosts - {host}
+        and not pseudo.keys() - REQUEST_PSEUDO_HEADERS
     )
     if not is_valid or (method != b"CONNECT" and (not TARGET.fullmatch(target) or b":scheme" not in pseudo)):
-        raise StreamFault(ErrorCode.PROTOCOL_ERROR, "malformed request")
+        raise H2StreamError(ErrorCode.PROTOCOL_ERROR, "malformed request")
     lengths = [value for name, value in regular if name == b"content-length"]
     if len(set(lengths)) > 1:
-        raise StreamFault(ErrorCode.PROTOCOL_ERROR, "more than one content-length")
+        raise H2StreamError(ErrorCode.PROTOCOL_ERROR, "more than one content-length")
     cookies = b"; ".join(value for name, value in regular if name == b"cookie")  # clients may split it (8.2.3)
     headers = [
         (b"host", host),

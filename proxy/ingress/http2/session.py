@@ -9,7 +9,7 @@ from typing import Any
 
 from knarr.rpc.http2 import frames
 from knarr.rpc.http2.core import Events
-from knarr.rpc.http2.frames import ConnectionFault, ErrorCode, StreamFault
+from knarr.rpc.http2.frames import ErrorCode, H2ConnectionError, H2StreamError
 from knarr.rpc.http2.headers import BlockReader
 from knarr.rpc.http2.writing import Writer
 from proxy.ingress.http2.fields import interpret
@@ -38,7 +38,7 @@ class Session(asyncio.Protocol, Events):
 
     def opened(self, id: int, head: Any) -> Stream:
         """The client has opened a stream. Return it with its handler. May raise StreamFault."""
-        raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, "servers open no streams")
+        raise H2ConnectionError(ErrorCode.PROTOCOL_ERROR, "servers open no streams")
 
     def was_read(self) -> None:
         """All frames that came together have been handled."""
@@ -95,7 +95,7 @@ class Session(asyncio.Protocol, Events):
             return
         try:
             self.core.receive(data)
-        except ConnectionFault as error:
+        except H2ConnectionError as error:
             self.leave(error.code, str(error))
             self.connection_lost(None)
         else:
@@ -107,7 +107,7 @@ class Session(asyncio.Protocol, Events):
         """See Events."""
         head = self._reader.known.get(block) or self._reader.read(block)
         if self.is_leaving or len(self.streams) >= STREAMS_MAX:
-            raise StreamFault(ErrorCode.REFUSED_STREAM, "no more streams")
+            raise H2StreamError(ErrorCode.REFUSED_STREAM, "no more streams")
         stream = self.opened(id, head)
         if ends:
             self._ended(stream)

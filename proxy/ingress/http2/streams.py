@@ -10,7 +10,7 @@ QUEUE_BYTES = 64 << 10
 """When a stream has this many bytes queued, its source is paused."""
 
 
-class Ear(Protocol):
+class StreamHandler(Protocol):
     """Receives the events of a stream."""
 
     def on_head(self, head: Any, is_end: bool) -> None:
@@ -34,7 +34,7 @@ class Stream(core.Stream):
 
     __slots__ = ("ear", "is_full", "is_held", "is_last", "session")
 
-    def __init__(self, session: Any, id: int, ear: Ear) -> None:
+    def __init__(self, session: Any, id: int, ear: StreamHandler) -> None:
         core.Stream.__init__(self, id, session.core.initial_window)
         self.session, self.ear = session, ear
         self.is_last = False  # nothing is sent after what is queued

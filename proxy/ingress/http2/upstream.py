@@ -5,13 +5,13 @@ from collections import defaultdict
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any
 
-from knarr.rpc.http2.frames import ErrorCode, StreamFault
+from knarr.rpc.http2.frames import ErrorCode, H2StreamError
 from proxy.ingress.http2.fields import request_block
 from proxy.ingress.http2.session import STREAMS_MAX, Session
 from proxy.ingress.http2.streams import Stream
-from proxy.ingress.messages import WITHOUT_BODY, Answer, forwarded, value_of
+from proxy.ingress.messages import WITHOUT_BODY, Response, request_fields, value_of
 
-TRIES = 8
+ATTEMPTS_MAX = 8
 """The maximum number of connection attempts that one request waits for."""
 
 
@@ -70,7 +70,7 @@ class Call:
         """See exchange.Upstream."""
         self._exchange, self._stream = exchange, self._backend.open(self)
         request, client = exchange.outgoing, exchange.client
-        fields = forwarded(request, client.address, client.scheme)
+        fields = request_fields(request, client.address, client.scheme)
         if (value_of(exchange.request.headers, b"te") or b"").lower() == b"trailers":
             fields.append((b"te", b"trailers"))
         host = value_of(request.headers, b"host") or b""
@@ -106,12 +106,12 @@ class Call:
         if exchange is None:
             return
         if self._has_head:
-            if isinstance(head, Answer) or not is_end:
-                raise StreamFault(ErrorCode.PROTOCOL_ERROR, "trailers end a response")
+            if isinstance(head, Response) or not is_end:
+                raise H2StreamError(ErrorCode.PROTOCOL_ERROR, "trailers end a response")
             self._check_end()
             return exchange.finish(head)
-        if not isinstance(head, Answer) or head.status == 101:
-            raise StreamFault(ErrorCode.PROTOCOL_ERROR, "a response begins with its status")
+        if not isinstance(head, Response) or head.status == 101:
+            raise H2StreamError(ErrorCode.PROTOCOL_ERROR, "a response begins with its status")
         if head.status < 200:
             return exchange.interim(head)
         self._has_head = True
@@ -128,13 +128,13 @@ class Call:
         if self._left is not None:
             self._left -= len(data)
             if self._left < 0:
-                raise StreamFault(ErrorCode.PROTOCOL_ERROR, "more than the content-length")
+                raise H2StreamError(ErrorCode.PROTOCOL_ERROR, "more than the content-length")
         self._exchange.data(data)
         self._exchange.flush()
 
     def _check_end(self) -> None:
         if self._left:
-            raise StreamFault(ErrorCode.PROTOCOL_ERROR, "less than the content-length")
+            raise H2StreamError(ErrorCode.PROTOCOL_ERROR, "less than the content-length")
 
     def on_end(self) -> None:
         """See streams.StreamHandler."""
@@ -157,10 +157,10 @@ class Call:
     def on_room(self, is_full: bool) -> None:
         """See streams.StreamHandler."""
         if self._exchange is not None:
-            self._exchange.hold_back_client(is_full)
+            self._exchange.throttle_client(is_full)
 
 
-class Shared:
+class Http2Pool:
     """The connections by backend. A second one is opened when the first has no room."""
 
     def __init__(self, open: Callable[[Any, Callable[[], Backend]], Awaitable[Backend]]) -> None:
@@ -176,7 +176,7 @@ class Shared:
 
     async def connect(self, address: Any) -> Call:
         """Open one connection for all waiting requests. Raises OSError, TimeoutError."""
-        for _ in range(TRIES):  # other requests may fill a connection before this one resumes
+        for _ in range(ATTEMPTS_MAX):  # other requests may fill a connection before this one resumes
             if (call := self.take(address)) is not None:
                 return call
             if address not in self._connecting:

@@ -25,7 +25,7 @@ import pytest
 from claims import NetworkNumber
 from leftovers import sandboxes_ahead
 
-from cri_runtime.pod.ahead import MOST
+from cri_runtime.pod.ahead import POOL_SIZE_MAX
 from cri_runtime.shim.supervisor import SPARE
 from protos.cri import runtime_pb2 as cri
 from protos.cri import runtime_pb2_grpc
@@ -308,7 +308,7 @@ class Runtime:
         while pid not in (0, self.process.pid):
             name, parent = self.name_and_parent(pid)
             if name == SPARE:
-                return len(self.spares()) <= MOST
+                return len(self.spares()) <= POOL_SIZE_MAX
             if pid == 1 or name.startswith("pod:"):
                 return False
             pid = parent

@@ -22,7 +22,7 @@ from cri_runtime.pod.containers import Containers
 from cri_runtime.pod.records import Records
 from cri_runtime.pod.recovery import recover
 from cri_runtime.pod.sandboxes import Sandboxes
-from cri_runtime.pod.world import World
+from cri_runtime.pod.world import RuntimeState
 from cri_runtime.teardown import NoImages
 from protos.cri import runtime_pb2 as cri
 
@@ -124,17 +124,19 @@ def develop(image: Image, base: Path, place: Path) -> None:
             path.write_bytes(content)
 
 
-async def recovered(place: Path, network: BridgeNetwork) -> tuple[World, Sandboxes]:
+async def recovered(place: Path, network: BridgeNetwork) -> tuple[RuntimeState, Sandboxes]:
     """The state of a daemon that starts there, when it begins to serve."""
     await network.setup()
-    world = World(place / "root", place / "state", Records(place / "root"), detect(), NoImages(), network, Zygote())
+    world = RuntimeState(
+        place / "root", place / "state", Records(place / "root"), detect(), NoImages(), network, Zygote()
+    )
     containers = Containers(world)
     sandboxes = Sandboxes(world, containers)
     await recover(world, sandboxes, containers)
     return world, sandboxes
 
 
-def check_truth(world: World, place: Path) -> None:
+def check_truth(world: RuntimeState, place: Path) -> None:
     """Every record is of something that can be; everything on disk has a record; no address is held."""
     assert not any(sandbox.record.ready for sandbox in world.sandboxes.values())
     assert {container.record.status.state for container in world.containers.values()} <= {"created", "exited"}
@@ -147,7 +149,7 @@ def check_truth(world: World, place: Path) -> None:
     assert listing(place / "state" / "network" / "addresses") == set()
 
 
-def check_answers(recording: Recording, world: World, at: int, variant: str) -> None:
+def check_answers(recording: Recording, world: RuntimeState, at: int, variant: str) -> None:
     """Every answer given before the power loss still holds."""
     if recording.between(at, "sandbox told", "removals asked"):
         assert recording.sandbox in world.sandboxes

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from ctl.connecting.config import merged, render_config
+from ctl.connecting.config import merge_config, render_config
 from ctl.errors import CtlError
 from ctl.main import run
 
@@ -87,6 +87,6 @@ def test_entries_that_users_added_stay_when_the_cluster_comes_up_again() -> None
         "current-context": "ann",
         "clusters": [{"name": "knarr", "cluster": {}}],
     }
-    new = merged(RENDERED, old)
+    new = merge_config(RENDERED, old)
     assert new["current-context"] == "ann" and new["contexts"] == [team, ann]
     assert new["clusters"] == RENDERED["clusters"]

@@ -20,8 +20,8 @@ from ordinary import ADDRESS, FAR, ROUTER, USER, Computer
 
 from cri_runtime.linux.namespace import setns
 from ctl.outside import start
-from ctl.outside.sockets import Side
-from knarr.linux.peers import STRANGER
+from ctl.outside.sockets import NetworkNamespace
+from knarr.linux.peers import OTHER_USER_ADDRESS
 
 pytestmark = [pytest.mark.root, pytest.mark.skipif(os.geteuid() != 0, reason="needs root")]
 
@@ -40,9 +40,9 @@ class Network:
         self.ensure()
         self.machine, self.cluster, self.world = map(self._side, (computer.pid, self.holder, computer.world))
 
-    def _side(self, pid: int) -> Side:
+    def _side(self, pid: int) -> NetworkNamespace:
         with Path(f"/proc/{pid}/ns/net").open() as namespace:
-            return Side(lambda: setns(namespace.fileno()))
+            return NetworkNamespace(lambda: setns(namespace.fileno()))
 
     def ensure(self) -> None:
         self.computer.run(sys.executable, "-c", ENSURE, str(self.holder))
@@ -57,7 +57,7 @@ class Network:
         mark = f"ctl.outside\0{self.holder}\0".encode()
         return [int(each.name) for each in Path("/proc").glob("[0-9]*") if mark in read(each / "cmdline")]
 
-    def listen(self, side: Side, protocol: int, address: str, port: int) -> socket.socket:
+    def listen(self, side: NetworkNamespace, protocol: int, address: str, port: int) -> socket.socket:
         server = self.stack.enter_context(side.open(protocol))
         server.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, protocol == TCP)
         server.bind((address, port))
@@ -66,7 +66,9 @@ class Network:
         server.settimeout(30)
         return server
 
-    def connect(self, side: Side, protocol: int, address: str, port: int, user: int = USER) -> socket.socket:
+    def connect(
+        self, side: NetworkNamespace, protocol: int, address: str, port: int, user: int = USER
+    ) -> socket.socket:
         """Return a client of the port, once that is open."""
         table = Path(f"/proc/thread-self/net/{'tcp' if protocol == TCP else 'udp'}")
         if address not in (FAR, ROUTER):
@@ -178,7 +180,7 @@ def test_a_server_for_ipv6_and_ipv4_is_forwarded(plain: Network) -> None:
 def test_a_server_on_loopback_tells_its_user_from_others_and_stays_closed_to_the_world(plain: Network) -> None:
     server = plain.listen(plain.cluster, TCP, "127.0.0.1", 5000)
     assert talk(plain.connect(plain.machine, TCP, "127.0.0.1", 5000), server) == "127.0.0.1"
-    assert talk(plain.connect(plain.machine, TCP, "127.0.0.1", 5000, user=USER + 1), server) == STRANGER
+    assert talk(plain.connect(plain.machine, TCP, "127.0.0.1", 5000, user=USER + 1), server) == OTHER_USER_ADDRESS
     with pytest.raises(ConnectionRefusedError):
         plain.connect(plain.world, TCP, ADDRESS, 5000)
 

@@ -10,7 +10,7 @@ import pytest
 
 from ctl.image.contract import images_at
 from ctl.image.contract import pb as contract
-from knarr.rpc.calls import finish
+from knarr.rpc.calls import run_blocking
 from protos.knarr import images_pb2 as pb
 
 pytestmark = pytest.mark.root
@@ -49,7 +49,7 @@ async def test_a_login_serves_push_pull_and_build_until_the_logout(
         async for _ in images_at(runtime.endpoint).Pull(contract.PullRequest(image=f"{guarded}/x")):
             pass
 
-    await asyncio.to_thread(finish, pull())
+    await asyncio.to_thread(run_blocking, pull())
     (tmp_path / "Dockerfile").write_text(f"FROM {guarded}/x\nLABEL a=b\n")
     built = await runtime.ctl("build", "--pull", "-f", tmp_path / "Dockerfile", home)
     assert built.code == 0, built.err

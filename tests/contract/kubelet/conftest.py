@@ -31,7 +31,7 @@ import control.scheduler.main as scheduler
 from control.apiserver.main import Options, serve_options
 from control.client import Client, errors
 from control.kubelet.cri import cgroups
-from control.kubelet.cri.runtime import Runtime, RuntimeFailed
+from control.kubelet.cri.runtime import Runtime, RuntimeCallError
 from protos.cri import runtime_pb2 as cri
 from protos.k8s import core_v1_pb2 as core
 
@@ -125,7 +125,7 @@ class RuntimeProcess:
                     try:
                         await runtime.version()
                         return
-                    except RuntimeFailed:
+                    except RuntimeCallError:
                         if self.process.poll() is not None:
                             raise RuntimeError(f"{self.name} ended: {self.log_path.read_text()[-2000:]}") from None
                         await asyncio.sleep(0.05)

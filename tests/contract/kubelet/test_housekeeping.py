@@ -48,8 +48,8 @@ def work() -> Iterator[Path]:
 @pytest.fixture(autouse=True)
 def quick(monkeypatch: pytest.MonkeyPatch) -> None:
     """Looks several times a second."""
-    monkeypatch.setattr(evictor, "EVERY_S", 0.2)
-    monkeypatch.setattr(collector, "EVERY_S", 0.2)
+    monkeypatch.setattr(evictor, "INTERVAL_S", 0.2)
+    monkeypatch.setattr(collector, "INTERVAL_S", 0.2)
 
 
 async def _chunks(plane: Any, request: stream_pb2.LogRequest) -> AsyncGenerator[bytes, None]:

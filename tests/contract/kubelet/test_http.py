@@ -78,7 +78,7 @@ async def test_the_apiserver_reaches_the_kubelets_of_kubernetes(
     plane: Any, manifest: Manifest, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """By their HTTP API, which ours has too: here it counts as one of them."""
-    monkeypatch.setattr(nodes, "OURS", "-other")
+    monkeypatch.setattr(nodes, "VERSION_SUFFIX", "-other")
     await plane.client.create(manifest("far", FOREVER, hostNetwork=True))
     pod = await plane.until(lambda: plane.running("far"))
     await plane.until(lambda: log_is(plane, "far", "started\n"))

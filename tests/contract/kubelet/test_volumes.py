@@ -234,7 +234,7 @@ async def test_a_pod_gets_the_devices_that_it_claims(
 
     await plane.until(released)
     assert [call for call, _ in driver.received].count("unprepare") == 3
-    monkeypatch.setattr(plugins, "GONE_S", 0.1)
+    monkeypatch.setattr(plugins, "WIPE_DELAY_S", 0.1)
     await driver.server.stop(None)
     driver.socket.unlink(missing_ok=True)
 

@@ -19,7 +19,7 @@ from cri_runtime.images.store import ImageStore
 from cri_runtime.network.types import Attachment, PodIdentity, PortMapping
 from cri_runtime.pod.client import Zygote
 from cri_runtime.pod.records import Records
-from cri_runtime.pod.world import World
+from cri_runtime.pod.world import RuntimeState
 
 PROGRAMS = ("sh", "rm", "mv", "mkdir", "ln", "touch", "chmod", "chown", "id", "cat", "ls", "sleep", "grep", "tr")
 Build = Callable[..., Awaitable[Image]]
@@ -54,12 +54,12 @@ def base() -> Iterator[Path]:
 
 
 @pytest.fixture
-async def world(base: Path) -> AsyncIterator[World]:
+async def world(base: Path) -> AsyncIterator[RuntimeState]:
     """A node without network, and the check that builds leave nothing on it."""
     zygote = Zygote()
     zygote.start()
     records, store, network = Records(base / "root"), ImageStore(base / "root/images"), NoNetwork()
-    world = World(base / "root", base / "state", records, detect(), store, network, zygote)  # type: ignore[arg-type]
+    world = RuntimeState(base / "root", base / "state", records, detect(), store, network, zygote)  # type: ignore[arg-type]
     try:
         yield world
         assert network.attached == set()
@@ -74,7 +74,7 @@ async def world(base: Path) -> AsyncIterator[World]:
 
 
 @pytest.fixture
-async def build(world: World, base: Path) -> Build:
+async def build(world: RuntimeState, base: Path) -> Build:
     """``await build(text, {path: content}, lines, **request)`` on a base image with a shell and some programs."""
 
     async def fetch(reference: str, platform: Any, auth: Any) -> Image:

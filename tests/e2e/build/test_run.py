@@ -14,7 +14,7 @@ from cri_runtime.cgroups import Limits
 from cri_runtime.images.errors import ImageInputError
 from cri_runtime.images.image import Image
 from cri_runtime.network.errors import NetworkError
-from cri_runtime.pod.world import World
+from cri_runtime.pod.world import RuntimeState
 
 pytestmark = pytest.mark.root
 Build = Callable[..., Awaitable[Image]]
@@ -29,7 +29,7 @@ async def names_in(store: Any, image: Image) -> list[list[str]]:
     return layers
 
 
-async def test_the_layer_holds_the_changes_of_a_command(build: Build, world: World) -> None:
+async def test_the_layer_holds_the_changes_of_a_command(build: Build, world: RuntimeState) -> None:
     text = """FROM base
 COPY a /d/a
 COPY b /d/b
@@ -99,14 +99,14 @@ EOF
     assert lines == ["one", "2", "a", "b", "bbb"]
 
 
-async def test_a_document_may_name_its_interpreter(build: Build, world: World) -> None:
+async def test_a_document_may_name_its_interpreter(build: Build, world: RuntimeState) -> None:
     lines: list[str] = []
     image = await build("FROM base\nUSER nobody\nRUN <<EOF\n#!/bin/cat\nhello\nEOF\n", lines=lines)
     assert lines == ["#!/bin/cat", "hello"]
     assert await names_in(world.images, image) == []
 
 
-async def test_mounts_of_every_kind(build: Build, world: World) -> None:
+async def test_mounts_of_every_kind(build: Build, world: RuntimeState) -> None:
     lines: list[str] = []
     text = """FROM base AS made
 RUN mkdir /out && echo made > /out/file && rm /etc/group
@@ -165,7 +165,7 @@ async def test_a_missing_mount_source_or_secret_is_named(build: Build, flag: str
     assert caught.value.line == 2
 
 
-async def test_networks(build: Build, world: World) -> None:
+async def test_networks(build: Build, world: RuntimeState) -> None:
     lines: list[str] = []
     text = (
         "FROM base\nRUN --network=none grep -c : /proc/net/dev\nRUN --network=host ls -i /proc/self/ns/net >/dev/null"
@@ -176,7 +176,7 @@ async def test_networks(build: Build, world: World) -> None:
 
 
 async def test_a_network_that_is_not_freed_leaves_nothing_else(
-    build: Build, world: World, monkeypatch: pytest.MonkeyPatch
+    build: Build, world: RuntimeState, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def refuse(sandbox_id: str, netns: Path | None = None) -> None:
         await detach(sandbox_id, netns)
@@ -197,7 +197,7 @@ async def test_a_cache_that_is_locked_is_used_by_one_at_a_time(build: Build) -> 
     )
 
 
-async def test_a_failed_command_tells_its_line_code_and_last_words(build: Build, world: World) -> None:
+async def test_a_failed_command_tells_its_line_code_and_last_words(build: Build, world: RuntimeState) -> None:
     with pytest.raises(StepFailed) as caught:
         await build("FROM base\n\nRUN echo out; echo err >&2; exit 42", tags=["x"])
     assert caught.value.line == 3
@@ -240,7 +240,7 @@ async def test_commands_are_contained(build: Build) -> None:
     assert lines[3:] == ["/proc/1"]  # no other process is in sight
 
 
-async def test_a_cancelled_build_leaves_nothing(build: Build, world: World) -> None:
+async def test_a_cancelled_build_leaves_nothing(build: Build, world: RuntimeState) -> None:
     lines: list[str] = []
     task = asyncio.create_task(build("FROM base\nRUN echo started; sleep 1000", lines=lines))
     while not lines:
@@ -259,7 +259,7 @@ async def test_a_flood_of_output_arrives_whole(build: Build) -> None:
     assert lines == [*(f"line {n}" for n in range(20000)), "last"]
 
 
-async def test_the_leftovers_of_a_killed_daemons_build_are_removed(world: World) -> None:
+async def test_the_leftovers_of_a_killed_daemons_build_are_removed(world: RuntimeState) -> None:
     runner = PodRunner(world)
     world.cgroups.create(f"{runner.cgroup}/left", Limits())
     PodRunner.after_recovery(world)

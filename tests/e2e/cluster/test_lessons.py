@@ -16,7 +16,7 @@ import gatewayapi
 import pytest
 
 from ctl.connecting.context import KUBECONFIG_VARIABLE
-from ctl.lab.offset import free_offset, give_back
+from ctl.lab.offset import free_offset, release_offset
 from ctl.local.state.layout import Layout
 
 pytestmark = pytest.mark.timeout(400)
@@ -102,7 +102,7 @@ def shell() -> Iterator[Shell]:
     instance = Shell(directory)
     yield instance
     instance.run(["ctl container rm -f hello web", "ctl down --purge", "ctl lab down"])
-    give_back(instance.offset)
+    release_offset(instance.offset)
     shutil.rmtree(directory)
 
 

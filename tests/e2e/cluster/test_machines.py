@@ -12,7 +12,7 @@ from machines import NETWORK, Machine, Machines, wait_for
 from routing import certificate
 from webpods import start_web
 
-from proxy.lan import machine_for
+from proxy.lan import owner_of
 
 pytestmark = [pytest.mark.root, pytest.mark.serial, pytest.mark.timeout(900)]
 
@@ -213,7 +213,7 @@ def moving(machines: list[Machine]) -> str:
     b.ctl(*a.ctl("token", "create").split()[1:])
     a.ctl("rollout", "status", "daemonset/web", "--timeout=120s")
     addresses = [str(address) for address in IPv4Network(RANGE).hosts()]
-    chosen = next(each for each in addresses if machine_for(each, (a.address, b.address)) == b.address)
+    chosen = next(each for each in addresses if owner_of(each, (a.address, b.address)) == b.address)
     spec = f'{{"type": "LoadBalancer", "loadBalancerIP": "{chosen}", "externalTrafficPolicy": "Local"}}'
     a.ctl("patch", "service", "web", "-p", f'{{"spec": {spec}}}')
     shown = ("get", "service", "web", "-o", "jsonpath={.status.loadBalancer.ingress[0].ip}")
@@ -246,7 +246,7 @@ def test_a_pod_sees_clients_from_outside_and_only_its_machine_answers(machines: 
 def test_a_machine_elsewhere_answers_for_no_address(machines: list[Machine], moving: str) -> None:
     a, b = machines
     addresses = [str(address) for address in IPv4Network(RANGE).hosts() if str(address) != moving]
-    its = next(each for each in addresses if machine_for(each, (a.address, b.address, ELSEWHERE)) == ELSEWHERE)
+    its = next(each for each in addresses if owner_of(each, (a.address, b.address, ELSEWHERE)) == ELSEWHERE)
     (a.state_dir / "far.yaml").write_text(FAR % its)
     a.ctl("apply", "-f", str(a.state_dir / "far.yaml"))
     ready = READY % (ELSEWHERE, '{"type": "Ready", "status": "True"}')

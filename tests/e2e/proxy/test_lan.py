@@ -11,7 +11,7 @@ import pytest
 import uvloop
 from machines import wait_for
 
-from proxy.lan import LanAddresses, machine_for
+from proxy.lan import LanAddresses, owner_of
 from proxy.machines import is_local
 from proxy.routes import AnyIPRoutes, own_addresses
 
@@ -19,7 +19,7 @@ pytestmark = pytest.mark.root
 
 HOMES = {"a": "192.0.2.1", "b": "192.0.2.2", "c": "192.0.2.3"}
 RANGE = "192.0.2.128/26"
-ADDRESS_OF = {machine_for(f"192.0.2.{number}", HOMES.values()): f"192.0.2.{number}" for number in range(129, 160)}
+ADDRESS_OF = {owner_of(f"192.0.2.{number}", HOMES.values()): f"192.0.2.{number}" for number in range(129, 160)}
 """For each machine a service address for which it is its turn."""
 
 

@@ -309,7 +309,7 @@ async def test_pods_of_a_silent_machine_are_no_backends(ns, start_proxy, apiserv
         if says is not None:
             with ns.call(socket.socket, socket.AF_PACKET, socket.SOCK_DGRAM) as link:
                 message = neighbours.encode(zlib.crc32(b"10.96.0.0/16"), "192.0.2.2", says)
-                ns.call(link.sendto, message, ("far", neighbours.ETHERTYPE, 0, 0, arp.EVERYBODY))
+                ns.call(link.sendto, message, ("far", neighbours.ETHERTYPE, 0, 0, arp.BROADCAST))
         return [len(each.backends) for each in await proxy.listeners() if each.service == "web"] == [count]
 
     await eventually(lambda: has_backends(1, says=[]))  # the other machine hears nobody

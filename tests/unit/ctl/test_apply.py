@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from control.answers.applying import LAST_APPLIED, create_patch, remember
+from control.answers.applying import LAST_APPLIED, create_patch, set_last_applied
 from control.api.documents import Manifest, parse_manifests
 from control.api.errors import BadRequest
 from control.api.kinds import by_message
@@ -25,7 +25,7 @@ def manifest_of(kind: str, spec: str, version: str = "v1") -> Manifest:
 def created(manifest: Manifest) -> Any:
     live = type(manifest.obj)()
     live.CopyFrom(manifest.obj)
-    remember(live, manifest.document)
+    set_last_applied(live, manifest.document)
     return live
 
 

@@ -8,7 +8,7 @@ from ctl.local.state.components import apiserver
 from ctl.local.state.errors import LabError
 from ctl.local.state.layout import Layout
 from ctl.local.state.options import policy_text
-from ctl.local.state.settings import Settings, settle, write_settings
+from ctl.local.state.settings import Settings, resolve_settings, write_settings
 
 
 @pytest.mark.parametrize(("text", "message"), [(None, "cannot read"), ("", "empty"), ("a: [", "not a valid audit")])
@@ -22,12 +22,12 @@ def test_an_unusable_policy_is_refused(tmp_path: Path, text: str | None, message
 def test_a_policy_enables_a_bounded_log_and_a_change_is_noticed(tmp_path: Path) -> None:
     layout = Layout(tmp_path)
     write_settings(layout, Settings("a", "127.0.0.1", log_files=1))
-    settings = settle(layout, audit_policy="one")
+    settings = resolve_settings(layout, audit_policy="one")
     flags = {*apiserver(layout, settings).argv}
     assert {f"--audit-log-path={tmp_path}/logs/audit.log", "--audit-log-maxsize=10", "--audit-log-maxbackup=1"} < flags
-    assert flags != {*apiserver(layout, settle(layout, audit_policy="two")).argv}
+    assert flags != {*apiserver(layout, resolve_settings(layout, audit_policy="two")).argv}
     write_settings(layout, settings)
     layout.run.mkdir()
     layout.pid_file("apiserver").touch()
     with pytest.raises(LabError, match="take the cluster down first"):
-        settle(layout, audit=False)
+        resolve_settings(layout, audit=False)

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from ctl.completion.answer import render
-from ctl.completion.line import UNLOADED, Spot, split, spot_of
+from ctl.completion.line import LAZY_COMMANDS, Cursor, locate_cursor, split
 from ctl.completion.scripts import SCRIPTS
 from ctl.connecting.config import render_config
 from ctl.main import FLAGS, ROOT, run
@@ -72,7 +72,7 @@ def test_without_a_server_there_is_nothing_to_offer_and_no_error(capsys: pytest.
 
 
 def test_each_shell_gets_its_form() -> None:
-    spot = Spot(ROOT, "kubia:v")
+    spot = Cursor(ROOT, "kubia:v")
     offered = [("kubia:v1", "an image"), ("other", "")]
     assert render(offered, spot, "bash", BREAKS) == "v1\n"
     assert render(offered, spot, "bash", "") == "kubia:v1\n"
@@ -88,12 +88,12 @@ def test_lines_are_split_as_shells_do() -> None:
 
 def test_commands_that_are_not_loaded_have_no_name_of_a_global_option() -> None:
     taken = {name for option in FLAGS for name in option.names}
-    for command in UNLOADED:
+    for command in LAZY_COMMANDS:
         place = ROOT.commands[command]
         own = load(place)
         assert not isinstance(own, Group)
         assert not taken & {name for option in own.parameters if option.kind == "option" for name in option.names}
-    spot = spot_of(ROOT, ["get", "-n", "web", ""])
+    spot = locate_cursor(ROOT, ["get", "-n", "web", ""])
     assert spot.place and spot.given == {"namespace": ["web"]}
 
 

@@ -9,9 +9,9 @@ from cryptography import x509
 
 from control.api import jointokens
 from ctl.local.machines import parcel
-from ctl.local.machines.controlplane import obstacle, settings_of, survival
+from ctl.local.machines.controlplane import fault_tolerance, removal_blocker, settings_of
 from ctl.local.machines.invitation import read_shared, write_shared
-from ctl.local.machines.members import api_servers, named
+from ctl.local.machines.members import api_servers, format_members
 from ctl.local.state import components
 from ctl.local.state.layout import Layout
 from ctl.local.state.nodes import nodes
@@ -22,7 +22,7 @@ from protos.k8s import core_v1_pb2 as core
 from raftstore.peerclient import Report
 
 FIRST = Settings("a", "192.0.2.1", rest=True, tokens=True, members="a=https://192.0.2.1:2380")
-PARCEL = parcel.Parcel({"ca.key": b"secret"}, ["a=https://192.0.2.1:2380"], {"encrypt": True, "node_grace_s": 20.0})
+PARCEL = parcel.JoinBundle({"ca.key": b"secret"}, ["a=https://192.0.2.1:2380"], {"encrypt": True, "node_grace_s": 20.0})
 
 
 def member(name: str, is_learner: bool = False) -> Member:
@@ -90,7 +90,7 @@ def test_every_machine_learns_the_api_servers_of_all_members() -> None:
     everyone[1].peerURLs[:] = ["https://[2001:db8::2]:11380"]  # with a --port-offset of 9000
     servers = api_servers(everyone)
     assert servers == ["192.0.2.1:7443", "[2001:db8::2]:16443"]
-    assert named(everyone[:1]) == "a=https://192.0.2.1:2380"
+    assert format_members(everyone[:1]) == "a=https://192.0.2.1:2380"
     data = write_shared(FIRST, ",".join(servers))
     assert data["apiservers"] == "192.0.2.1:7443\n[2001:db8::2]:16443\n"
     assert read_shared(Settings("b", "192.0.2.2"), data).joined == ",".join(servers)
@@ -109,12 +109,12 @@ def test_every_machine_learns_the_api_servers_of_all_members() -> None:
     ],
 )
 def test_a_control_plane_leaves_only_if_the_others_can_go_on(known: list[Report], why: str) -> None:
-    message = obstacle(known, "a")
+    message = removal_blocker(known, "a")
     assert why in message and bool(why) == bool(message)
 
 
 def test_the_advice_says_which_failures_a_cluster_survives() -> None:
-    assert "join two more" in survival(1)
-    assert "needs both" in survival(2)
-    assert "the loss of any one" in survival(3) and "the loss of any one" in survival(4)
-    assert "the loss of any 2" in survival(5)
+    assert "join two more" in fault_tolerance(1)
+    assert "needs both" in fault_tolerance(2)
+    assert "the loss of any one" in fault_tolerance(3) and "the loss of any one" in fault_tolerance(4)
+    assert "the loss of any 2" in fault_tolerance(5)

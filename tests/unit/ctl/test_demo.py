@@ -11,9 +11,9 @@ import pytest
 
 from ctl.demo import traces
 from ctl.demo.stage import StepFailed, expect
-from ctl.demo.terminal import Person
-from ctl.demo.traces import Marks, Traces, left_behind
-from ctl.demo.traffic import Traffic, hit
+from ctl.demo.terminal import TerminalSession
+from ctl.demo.traces import HostSnapshot, Markers, find_leaks
+from ctl.demo.traffic import Traffic, http_get
 from ctl.local.state.layout import Layout
 from ctl.local.state.settings import Settings
 
@@ -21,19 +21,19 @@ LAYOUT = Layout(Path("/tmp/state"))
 
 
 @pytest.fixture
-def marks() -> Marks:
-    instance = Marks()
+def marks() -> Markers:
+    instance = Markers()
     instance.of(LAYOUT, Settings("node", "192.0.2.7", network=3))
     instance.texts |= {"0123456789a", "a-pods-uid"}
     return instance
 
 
-def new_things(marks: Marks, *new: traces.Thing, strict: bool = False) -> list[traces.Thing]:
-    before = Traces(frozenset({("mount", "/proc (proc, mount 1)")}))
-    return left_behind(before, Traces(before.things | set(new)), marks, strict)[0]
+def new_things(marks: Markers, *new: traces.Resource, strict: bool = False) -> list[traces.Resource]:
+    before = HostSnapshot(frozenset({("mount", "/proc (proc, mount 1)")}))
+    return find_leaks(before, HostSnapshot(before.things | set(new)), marks, strict)[0]
 
 
-def test_nothing_new_is_nothing_left(marks: Marks) -> None:
+def test_nothing_new_is_nothing_left(marks: Markers) -> None:
     assert new_things(marks, strict=True) == []
 
 
@@ -54,7 +54,7 @@ def test_nothing_new_is_nothing_left(marks: Marks) -> None:
     ],
     ids=lambda thing: thing[1],
 )
-def test_a_thing_with_a_mark_of_the_cluster_counts_as_left_behind(marks: Marks, thing: traces.Thing) -> None:
+def test_a_thing_with_a_mark_of_the_cluster_counts_as_left_behind(marks: Markers, thing: traces.Resource) -> None:
     assert new_things(marks, thing) == [thing]
 
 
@@ -75,13 +75,13 @@ def test_a_thing_with_a_mark_of_the_cluster_counts_as_left_behind(marks: Marks, 
     ],
     ids=lambda thing: thing[1],
 )
-def test_things_of_others_count_only_in_strict_mode(marks: Marks, thing: traces.Thing) -> None:
+def test_things_of_others_count_only_in_strict_mode(marks: Markers, thing: traces.Resource) -> None:
     assert new_things(marks, thing) == []
     assert new_things(marks, thing, strict=True) == [thing]
 
 
 def test_this_machine_has_some_of_each_sort(tmp_path: Path) -> None:
-    things = traces.take(tmp_path)
+    things = traces.take_snapshot(tmp_path)
     counts = things.counts()
     assert all(counts[sort] > 0 for sort in ("process", "mount", "network namespace", "link", "file"))
     assert any(str(os.getpid()) == name.split()[0] for sort, name in things.things if sort == "process")
@@ -99,7 +99,7 @@ def test_a_person_types_reads_and_resizes() -> None:
         "input(f'columns {os.get_terminal_size().columns}? ')\n"
         "raise SystemExit(int(input(f'now {os.get_terminal_size().columns}, code? ')))\n"
     )
-    with Person([sys.executable, "-c", script], os.environ, width=70) as person:
+    with TerminalSession([sys.executable, "-c", script], os.environ, width=70) as person:
         assert person.read_until(r"columns (\d+)\? ")[1] == "70"
         person.resize(100, 30)
         person.type("\n")
@@ -127,7 +127,7 @@ def service() -> Iterator[int]:
 
 
 def test_traffic_counts_answers_and_failures(service: int) -> None:
-    assert hit("127.0.0.1", service) == "hit"
+    assert http_get("127.0.0.1", service) == "hit"
     with Traffic("127.0.0.1", service) as traffic:
         assert traffic.settle(5)
     assert traffic.answers["hit"] >= 5 and not traffic.failures

@@ -11,10 +11,10 @@ import pytest
 from claims import free_port
 
 from ctl.local.etcd import access, copies, flags, mark
-from ctl.local.machines.controlplane import obstacle as leaving
-from ctl.local.machines.controlplane import settings_of, survival_on_etcd
+from ctl.local.machines.controlplane import fault_tolerance_on_etcd, settings_of
+from ctl.local.machines.controlplane import removal_blocker as leaving
 from ctl.local.machines.overview import Machine, Member, advice, rows
-from ctl.local.machines.parcel import Parcel, shared
+from ctl.local.machines.parcel import JoinBundle, shared
 from ctl.local.state import components
 from ctl.local.state.errors import LabError
 from ctl.local.state.layout import Layout
@@ -89,8 +89,8 @@ def test_files_and_urls_must_fit(tmp_path: Path) -> None:
         (ETCD, flags.Files(ca=tmp_path / "none"), "cannot read .*none: No such file"),
     ):
         with pytest.raises(LabError, match=why):
-            flags.place(tmp_path / "pki", settings, files)
-    flags.place(tmp_path / "pki", ETCD, flags.Files(ca=file))
+            flags.install_tls_files(tmp_path / "pki", settings, files)
+    flags.install_tls_files(tmp_path / "pki", ETCD, flags.Files(ca=file))
     assert {each.name for each in (tmp_path / "pki").iterdir()} == {"etcd-ca.crt", "etcd.crt", "etcd.key"}
 
 
@@ -105,7 +105,7 @@ def test_files_and_urls_must_fit(tmp_path: Path) -> None:
     ],
 )
 def test_the_objects_of_others_are_left_alone(marked: str, count: int, was_up: bool, why: str) -> None:
-    said = mark.obstacle(ETCD, marked, count, "sha256:own", was_up)
+    said = mark.ownership_conflict(ETCD, marked, count, "sha256:own", was_up)
     assert why in said and bool(why) == bool(said)
 
 
@@ -126,10 +126,12 @@ def test_a_copy_has_only_what_another_store_can_use() -> None:
 
 def test_a_further_control_plane_uses_the_same_etcd() -> None:
     joining = Settings("b", "192.0.2.2", joined="192.0.2.1:7443")
-    joined = settings_of(joining, Parcel({}, ["a=https://192.0.2.1:2380"], shared(replace(ETCD, store_prefix="/a"))))
+    joined = settings_of(
+        joining, JoinBundle({}, ["a=https://192.0.2.1:2380"], shared(replace(ETCD, store_prefix="/a")))
+    )
     assert (joined.store, joined.store_prefix, joined.has_members, joined.began_here) == (URL, "/a", False, False)
     assert leaving([], "b", is_apart=True).startswith("it is the last control plane")
-    assert "the loss of any one, as long as etcd is available" in survival_on_etcd(2)
+    assert "the loss of any one, as long as etcd is available" in fault_tolerance_on_etcd(2)
 
 
 def test_no_control_plane_needs_another() -> None:
@@ -161,7 +163,7 @@ def old_etcd() -> Iterator[str]:
 
 def test_an_old_etcd_and_a_silent_one_are_reported(old_etcd: str, tmp_path: Path) -> None:
     with pytest.raises(LabError, match=r"is etcd 3\.3\.27, and knarr needs 3\.4"):
-        asyncio.run(access.answers(Layout(tmp_path), replace(ETCD, store=old_etcd)))
+        asyncio.run(access.member_statuses(Layout(tmp_path), replace(ETCD, store=old_etcd)))
     nobody = replace(ETCD, store=f"http://127.0.0.1:{free_port()}")
-    with pytest.raises(access.NoAnswer, match="Connection refused"):
-        asyncio.run(access.answers(Layout(tmp_path), nobody))
+    with pytest.raises(access.EtcdUnavailable, match="Connection refused"):
+        asyncio.run(access.member_statuses(Layout(tmp_path), nobody))

@@ -49,7 +49,7 @@ def test_an_obstacle_is_reported_with_its_remedy(machine: None) -> None:
         messages
     ) == 3 and "pods cannot reach external hosts: chain FORWARD of table ip filter drops" in "\n".join(messages)
     assert all("Run: nft insert rule ip filter FORWARD" in each for each in messages)
-    assert filters.foreseen_obstacles(SETTINGS) == []  # the cluster opens it
+    assert filters.predict_obstacles(SETTINGS) == []  # the cluster opens it
 
 
 def test_filters_of_services_count_when_there_is_a_proxy(machine: None) -> None:

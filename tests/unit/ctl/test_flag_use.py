@@ -18,7 +18,7 @@ import ctl
 from ctl.cri.options import with_template
 from ctl.main import ROOT
 from ctl.parsing import cli
-from ctl.quick.server import in_general
+from ctl.quick.server import fallback
 
 FUNCTIONS = (ast.FunctionDef, ast.AsyncFunctionDef, ast.Lambda)
 
@@ -126,7 +126,7 @@ def use_reads_item(function, use, name):
         callee = function.resolve(parent.parent.func)
         assert callee or isinstance(parent.parent.func, ast.Attribute), f"cannot follow {ast.unparse(parent.parent)}"
         return reads_keyword(callee, name)
-    if isinstance(parent, ast.Call) and function.resolve(parent.func) is in_general:
+    if isinstance(parent, ast.Call) and function.resolve(parent.func) is fallback:
         module = parent.args[1].value
         return name == "kustomization" or reads_keyword(pkgutil.resolve_name(f"ctl.verbs.{module}:{module}"), name)
     if receiver := function.receiver(use):

@@ -33,11 +33,11 @@ def test_the_kubelet_uses_it_and_none_of_ours_starts(tmp_path: Path) -> None:
 
 def test_an_unusable_runtime_socket_is_refused(tmp_path: Path) -> None:
     layout = Layout(tmp_path)
-    assert foreign.chosen(layout, None) is None
-    assert foreign.chosen(layout, SOCKET) == f"unix://{SOCKET}"
-    assert foreign.chosen(layout, layout.runtime_endpoint) == ""
+    assert foreign.choose_runtime(layout, None) is None
+    assert foreign.choose_runtime(layout, SOCKET) == f"unix://{SOCKET}"
+    assert foreign.choose_runtime(layout, layout.runtime_endpoint) == ""
     with pytest.raises(LabError, match="is not a socket"):
-        foreign.chosen(layout, "containerd.sock")
+        foreign.choose_runtime(layout, "containerd.sock")
     with pytest.raises(LabError, match="no runtime responds at"):
         foreign.check(f"unix://{tmp_path}/none.sock")
     with pytest.raises(LabError, match="several nodes need a runtime each"):
@@ -47,10 +47,10 @@ def test_an_unusable_runtime_socket_is_refused(tmp_path: Path) -> None:
 def test_a_node_keeps_its_runtime(tmp_path: Path) -> None:
     layout = Layout(tmp_path)
     write_settings(layout, replace(ON_CONTAINERD, runtime=""))
-    assert foreign.chosen(layout, SOCKET)  # only 'ctl image' was used here
+    assert foreign.choose_runtime(layout, SOCKET)  # only 'ctl image' was used here
     layout.config.touch()
     with pytest.raises(LabError, match="runs its pods with the built-in runtime, which cannot be changed"):
-        foreign.chosen(layout, SOCKET)
+        foreign.choose_runtime(layout, SOCKET)
 
 
 def test_commands_use_the_runtime_of_the_node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -73,9 +73,9 @@ def test_the_settings_of_containerd_are_read_from_its_status(tmp_path: Path) -> 
     runtimes = {"defaultRuntimeName": "runc", "runtimes": {"runc": {"options": {"SystemdCgroup": True}}}}
     config = {"cni": {"binDir": str(tmp_path), "confDir": "/cni", "confTemplate": ""}, "containerd": runtimes}
     info = {"config": json.dumps(config)}
-    assert containerd.configurations_of(info) == Path("/cni")
+    assert containerd.cni_conf_dir(info) == Path("/cni")
     assert containerd.missing_plugins(info, ["ptp", "host-local"]) == (tmp_path, ["host-local"])
-    assert containerd.wants_systemd(info) and not containerd.wants_systemd({})
+    assert containerd.uses_systemd_cgroups(info) and not containerd.uses_systemd_cgroups({})
     template = {"config": json.dumps({"cni": {"confTemplate": "/template"}})}
-    assert containerd.configurations_of(template) is None
-    assert containerd.configurations_of({"config": "no JSON"}) == containerd.CONFIGURATIONS
+    assert containerd.cni_conf_dir(template) is None
+    assert containerd.cni_conf_dir({"config": "no JSON"}) == containerd.CNI_CONF_DIR

@@ -7,7 +7,7 @@ import time
 import pytest
 from forked import in_child
 
-from ctl.local.running.hold import held
+from ctl.local.running.hold import hold_connections
 from ctl.local.state.settings import Settings
 from knarr.linux.constants import CLONE_NEWNET
 from knarr.linux.libc import libc
@@ -21,7 +21,7 @@ def test_a_connection_that_comes_too_early_waits_for_the_listener() -> None:
         libc("unshare", CLONE_NEWNET)
         for words in ("link set lo up", "route add local 10.96.0.0/16 dev lo"):
             subprocess.run(["ip", *words.split()], check=True)
-        with held(Settings("a", "127.0.0.1")):
+        with hold_connections(Settings("a", "127.0.0.1")):
             client = socket.socket()
             client.setblocking(False)
             client.connect_ex((SERVICE, 80))

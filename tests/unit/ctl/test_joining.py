@@ -39,5 +39,5 @@ async def test_the_output_of_a_container_is_read_when_it_has_ended(
     monkeypatch.setattr(joining, "attach_to", refuse)
     ended = "{name: tools, state: {terminated: {exitCode: 3}}}"
     server: Any = Server(make_pod(f"{{ephemeralContainerStatuses: [{ended}]}}"))
-    assert await joining.join(server, server.pod, "tools", stdin=True, tty=False) == 3
+    assert await joining.attach_or_print_log(server, server.pod, "tools", stdin=True, tty=False) == 3
     assert capfd.readouterr().out == "all\n"

@@ -15,7 +15,7 @@ import pytest
 from cryptography import x509
 
 from control.api import jointokens, nodecertificates
-from control.kubelet.node.rotation import Own
+from control.kubelet.node.rotation import NodeCertificate
 from ctl.local.machines import discovery, kubeadm
 from ctl.local.state.components import components
 from ctl.local.state.errors import LabError
@@ -83,13 +83,13 @@ def test_the_settings_that_kubeadm_publishes_are_enough_to_join(cluster: tuple[s
     address, ca, maps = cluster
     discovered = discovery.find(address, TOKEN, jointokens.hash_of_ca(ca))
     assert (discovered.server, discovered.ca) == ("https://api.test:6443", ca)
-    published = kubeadm.ask(discovered.api)
-    assert published == kubeadm.Published(pods="10.32.0.0/16", services="10.96.0.0/12", dns="10.96.0.10")
+    published = kubeadm.fetch_config(discovered.api)
+    assert published == kubeadm.KubeadmConfig(pods="10.32.0.0/16", services="10.96.0.0/12", dns="10.96.0.10")
     maps["kube-proxy"] = {"config.conf": "mode: nftables"}
-    assert kubeadm.ask(discovered.api).has_proxy
+    assert kubeadm.fetch_config(discovered.api).has_proxy
     del maps["kubelet-config"]
     with pytest.raises(LabError, match="start the kubelet yourself"):
-        kubeadm.ask(discovered.api)
+        kubeadm.fetch_config(discovered.api)
 
 
 def test_damaged_settings_are_reported() -> None:
@@ -112,14 +112,14 @@ def test_the_components_use_the_http_api(tmp_path: Path, has_proxy: bool) -> Non
 def test_the_kubelet_asks_for_a_certificate_only_if_somebody_approves_it(tmp_path: Path, approves: bool) -> None:
     text = f"{KUBELET}serverTLSBootstrap: {str(approves).lower()}\n"
     published = kubeadm.read({**MAPS, "kubelet-config": {"kubelet": text}})
-    key = nodecertificates.make_key()
-    own = Own(tmp_path / "crt", tmp_path / "key", nodecertificates.SERVING)
+    key = nodecertificates.generate_key()
+    own = NodeCertificate(tmp_path / "crt", tmp_path / "key", nodecertificates.SERVING)
     own.cert.write_bytes(kubeadm.serving_certificate(MACHINE, key, published))
     certificate = x509.load_pem_x509_certificate(own.cert.read_bytes())
     now = kubeadm.datetime.now(kubeadm.UTC)
     assert certificate.not_valid_before_utc <= now < certificate.not_valid_after_utc
     assert (own.renew_at() < now.timestamp()) == approves
-    assert any("kubectl certificate approve" in line for line in kubeadm.advice(published)) == approves
+    assert any("kubectl certificate approve" in line for line in kubeadm.next_steps(published)) == approves
 
 
 @pytest.mark.parametrize("approves", [False, True])
@@ -128,8 +128,8 @@ def test_a_machine_with_a_new_address_signs_a_new_certificate(tmp_path: Path, ap
     layout, moved = Layout(tmp_path), replace(MACHINE, node_ip="192.0.2.200")
     layout.pki.mkdir()
     tls = layout.tls("kubelet-server")
-    tls.cert.write_bytes(kubeadm.serving_certificate(MACHINE, nodecertificates.make_key(), published))
-    own = Own(tls.cert, tls.key, nodecertificates.SERVING, address=moved.node_ip)
+    tls.cert.write_bytes(kubeadm.serving_certificate(MACHINE, nodecertificates.generate_key(), published))
+    own = NodeCertificate(tls.cert, tls.key, nodecertificates.SERVING, address=moved.node_ip)
     assert own.renew_at() == 0
     for _ in range(2):
         kubeadm.certify_address(layout, moved)

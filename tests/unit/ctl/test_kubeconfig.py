@@ -69,7 +69,7 @@ def home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 def tell(state: Path, **wishes: Any) -> str:
     """The closing message of ``ctl up``."""
     settings = Settings("node", "127.0.0.1", rest=wishes.pop("rest", True))
-    return "\n".join(kubectl.tell(Layout(state), settings, wishes.get("kubeconfig"), wishes.get("keep_context")))
+    return "\n".join(kubectl.add_cluster(Layout(state), settings, wishes.get("kubeconfig"), wishes.get("keep_context")))
 
 
 def without_ours(text: str) -> Any:
@@ -94,9 +94,9 @@ def test_up_adds_to_what_others_have_and_purge_takes_back_only_that(home: Path) 
     assert without_ours(text.replace("current-context: knarr-2", "current-context: prod")) == render(parse(THEIRS))
     assert tell(home.parent / "state").endswith(f"(context knarr-2 in {file})")
     assert file.read_text() == text, "twice is once"
-    assert list(kubectl.take_back(Layout(home.parent / "state"), is_purged=False)) == []
+    assert list(kubectl.release_context(Layout(home.parent / "state"), is_purged=False)) == []
     assert file.read_text() == text.replace("current-context: knarr-2", "current-context: prod")
-    assert list(kubectl.take_back(Layout(home.parent / "state"), is_purged=True)) == []
+    assert list(kubectl.release_context(Layout(home.parent / "state"), is_purged=True)) == []
     assert file.read_text() == render(parse(THEIRS))
 
 
@@ -125,7 +125,7 @@ def test_kubectl_reads_writes_and_keeps_it(home: Path) -> None:
     assert '"https://127.0.0.1:6443"' in ask("view", "--minify", "-o", "json")
     tell(home.parent / "state")
     assert ask("view", "-o", "jsonpath={.contexts[*].context.namespace} {.clusters[*].name}") == "team knarr other"
-    list(kubectl.take_back(Layout(home.parent / "state"), is_purged=True))
+    list(kubectl.release_context(Layout(home.parent / "state"), is_purged=True))
     assert ask("view", "-o", "jsonpath={.clusters[*].name}{.users}{.contexts}") in ("other", "othernullnull")
 
 
@@ -168,7 +168,7 @@ def test_down_goes_back_only_to_a_context_that_up_has_replaced(
         tell(state)
         tell(state)
         change(file, edit)
-        assert list(kubectl.take_back(Layout(state), is_purged=True)) == []
+        assert list(kubectl.release_context(Layout(state), is_purged=True)) == []
         return str(read_config(file)["current-context"])
 
     assert current_after_down(lambda config: None) == "prod"
@@ -189,7 +189,7 @@ def test_a_new_user_gets_a_context_that_takes_nobodys_name(home: Path, tmp_path:
     users = {name: said["user"] for name, said in entries(read_config(file), "contexts").items()}
     assert users == {name: name for name in ("prod", "knarr-2", "ann", "knarr-2-prod")}
     change(file, lambda config: config.update({"current-context": "ann"}))
-    list(kubectl.take_back(layout, is_purged=True))
+    list(kubectl.release_context(layout, is_purged=True))
     assert file.read_text() == render(parse(THEIRS))
 
 

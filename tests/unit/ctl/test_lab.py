@@ -16,7 +16,7 @@ from cryptography import x509
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from ctl.connecting.context import DEFAULT_STATE_DIR, RUNTIME_SOCKET
-from ctl.lab.offset import free_offset, give_back
+from ctl.lab.offset import free_offset, release_offset
 from ctl.local.down import purge_state
 from ctl.local.running.converge import prepare
 from ctl.local.state import components as parts
@@ -24,8 +24,16 @@ from ctl.local.state import reservations
 from ctl.local.state.errors import LabError
 from ctl.local.state.layout import Layout
 from ctl.local.state.nodes import nodes
-from ctl.local.state.pki import ensure_key, ensure_pki, exposed, identities, protect
-from ctl.local.state.settings import Settings, check, free_network, node_name_of, read_settings, settle, write_settings
+from ctl.local.state.pki import ensure_key, ensure_pki, find_exposed_keys, identities, protect
+from ctl.local.state.settings import (
+    Settings,
+    check,
+    free_network,
+    node_name_of,
+    read_settings,
+    resolve_settings,
+    write_settings,
+)
 
 OFFSETS = range(11_000, 23_000, 200)
 SETTINGS = Settings(node_name="node-1", node_ip="192.0.2.7")
@@ -172,9 +180,9 @@ def test_two_clusters_that_start_at_once_get_ports_each(tmp_path: Path) -> None:
         first = free_offset(Layout(tmp_path), [theirs, *OFFSETS])
         second = free_offset(Layout(tmp_path), [theirs, first, *OFFSETS])
         assert len({theirs, first, second}) == 3
-        give_back(first)
+        release_offset(first)
         assert free_offset(Layout(tmp_path), [theirs, first]) == first
-        give_back(first), give_back(second)
+        release_offset(first), release_offset(second)
         with pytest.raises(LabError, match="every port offset is taken by clusters that are starting"):
             free_offset(Layout(tmp_path), [theirs])
         other.stdin.write("\n")
@@ -183,27 +191,27 @@ def test_two_clusters_that_start_at_once_get_ports_each(tmp_path: Path) -> None:
 def test_a_port_that_only_the_http_api_would_need_is_left_alone_too(tmp_path: Path) -> None:
     first = free_offset(Layout(tmp_path), OFFSETS)
     with socket.create_server(("127.0.0.1", 6443 + first)):
-        give_back(first)
+        release_offset(first)
         offset = free_offset(Layout(tmp_path), [first, *OFFSETS])
-    give_back(offset)
+    release_offset(offset)
     assert offset != first
 
 
 def test_nodes_go_only_with_the_whole_cluster(tmp_path: Path) -> None:
     layout = Layout(tmp_path)
     write_settings(layout, replace(SETTINGS, node_ip="127.0.0.1", nodes=3))
-    assert settle(layout, nodes=1).nodes == 1
+    assert resolve_settings(layout, nodes=1).nodes == 1
     layout.run.mkdir()
-    assert settle(layout, nodes=4).nodes == 4
+    assert resolve_settings(layout, nodes=4).nodes == 4
     with pytest.raises(LabError, match="there are 3 nodes: to have fewer take the cluster down first"):
-        settle(layout, nodes=1)
+        resolve_settings(layout, nodes=1)
 
 
 def test_pods_that_have_tokens_get_them_also_without_the_http_api(tmp_path: Path) -> None:
     layout = Layout(tmp_path)
     write_settings(layout, SETTINGS)
     for rest, tokens in ((None, False), (True, True), (False, True)):
-        write_settings(layout, settle(layout, rest=rest))
+        write_settings(layout, resolve_settings(layout, rest=rest))
         flags = " ".join(parts.apiserver(layout, read_settings(layout)).argv)
         assert ("--rest-listen" in flags, "--service-account-signing-key" in flags) == (bool(rest), tokens)
 
@@ -218,9 +226,9 @@ def test_a_machine_takes_its_address_once_it_has_a_network(tmp_path: Path, monke
     layout = Layout(tmp_path)
     write_settings(layout, replace(SETTINGS, node_ip="127.0.0.1"))
     monkeypatch.setattr("ctl.local.state.settings.node_address", lambda: "192.0.2.9")
-    assert settle(layout).node_ip == "192.0.2.9"
+    assert resolve_settings(layout).node_ip == "192.0.2.9"
     layout.run.mkdir()
-    assert settle(layout).node_ip == "127.0.0.1"
+    assert resolve_settings(layout).node_ip == "127.0.0.1"
 
 
 def test_the_first_free_network_is_taken() -> None:
@@ -275,7 +283,7 @@ def test_keys_that_others_can_read_become_private(tmp_path: Path) -> None:
     for name, mode in (("ca.key", 0o644), ("admin.key", 0o640), ("ca.crt", 0o644), (".", 0o755)):
         (tmp_path / name).chmod(mode)
     assert protect(tmp_path) == [tmp_path / "admin.key", tmp_path / "ca.key"]
-    assert not exposed(tmp_path) and stat.S_IMODE(tmp_path.stat().st_mode) == 0o700
+    assert not find_exposed_keys(tmp_path) and stat.S_IMODE(tmp_path.stat().st_mode) == 0o700
 
 
 def test_valid_certificates_and_keys_are_kept(tmp_path: Path) -> None:

@@ -14,7 +14,7 @@ import pytest
 
 from ctl.errors import CtlError
 from ctl.lab import timeline
-from ctl.lab.announcing import event_of, teller
+from ctl.lab.announcing import best_connected, event_of
 from ctl.lab.cluster import Cluster
 from ctl.lab.forwarding import forward
 from ctl.lab.lab import Lab
@@ -22,7 +22,7 @@ from ctl.lab.machine import Machine
 from ctl.lab.timeline import Entry
 from ctl.local.state.errors import LabError
 from ctl.main import run
-from ctl.verbs.history import with_machines
+from ctl.verbs.history import merge_lab_events
 from protos.knarr import insight_pb2 as pb
 
 PORT = 4000
@@ -202,10 +202,10 @@ def test_the_command_finds_the_machines_of_an_earlier_one(tmp_path: Path, capsys
 
 
 def test_a_machine_of_the_majority_reports_to_the_cluster() -> None:
-    assert teller(["a", "b", "c"], {("a", "b"), ("b", "a"), ("a", "c"), ("c", "a")}) == "b"
-    assert teller(["a", "b", "c"], {("a", "b"), ("a", "c")}) == "b"
-    assert teller(["b"], set()) == "b"
-    assert teller([], set()) is None
+    assert best_connected(["a", "b", "c"], {("a", "b"), ("b", "a"), ("a", "c"), ("c", "a")}) == "b"
+    assert best_connected(["a", "b", "c"], {("a", "b"), ("a", "c")}) == "b"
+    assert best_connected(["b"], set()) == "b"
+    assert best_connected([], set()) is None
 
 
 def test_an_entry_becomes_an_event_of_the_node() -> None:
@@ -218,7 +218,7 @@ def test_an_entry_becomes_an_event_of_the_node() -> None:
 def test_the_history_has_what_was_done_to_machines() -> None:
     changes = [pb.Version(time=f"2025-12-21T06:53:{second}Z", user="admin") for second in (30, 10)]
     event = event_of(Entry(1766300000.5, timeline.KILLED, "c", "machine c was killed"))  # at 06:53:20
-    merged = with_machines(changes, [event], 20)
+    merged = merge_lab_events(changes, [event], 20)
     assert [version.user for version in merged] == ["admin", "lab", "admin"]
     assert list(merged[1].changes) == ["machine c was killed"]
-    assert with_machines(changes, [event], 1) == changes[:1]
+    assert merge_lab_events(changes, [event], 1) == changes[:1]

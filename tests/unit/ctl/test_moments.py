@@ -5,7 +5,7 @@ from datetime import datetime, timedelta, timezone
 import pytest
 
 from ctl.errors import CtlError
-from ctl.parsing.moments import age, local, parse_moment
+from ctl.parsing.moments import age, format_local, parse_moment
 
 NOW = datetime(2026, 3, 5, 14, 0, tzinfo=timezone(timedelta(hours=1)))
 
@@ -42,7 +42,7 @@ def test_now_is_no_condition() -> None:
 
 
 def test_times_are_shown_on_the_users_clock() -> None:
-    assert local("2026-03-05T12:00:00.500000Z", NOW) == "13:00:00"
-    assert local("2026-03-04T23:30:00Z", NOW) == "00:30:00"
-    assert local("2026-03-04T22:30:00Z", NOW) == "2026-03-04 23:30:00"
+    assert format_local("2026-03-05T12:00:00.500000Z", NOW) == "13:00:00"
+    assert format_local("2026-03-04T23:30:00Z", NOW) == "00:30:00"
+    assert format_local("2026-03-04T22:30:00Z", NOW) == "2026-03-04 23:30:00"
     assert age("2026-03-05T12:00:00Z", NOW) == "60m"

@@ -12,11 +12,11 @@ import pytest
 from control.api.apiservers import LAN
 from control.kubelet.node.apiservers import move
 from ctl.local.running import patience
-from ctl.local.state.addresses import objection
+from ctl.local.state.addresses import range_error
 from ctl.local.state.errors import LabError
 from ctl.local.state.layout import Layout
-from ctl.local.state.settings import Settings, settle, write_settings
-from ctl.supervisor.follower import RETRY_S_MIN, Follower
+from ctl.local.state.settings import Settings, resolve_settings, write_settings
+from ctl.supervisor.follower import RETRY_S_MIN, AddressWatcher
 
 LOST, NEXT, OTHER = "203.0.113.5", "203.0.113.6", "198.51.100.15"
 PLANE = Settings("a", LOST, card="lo", rest=True, members=f"a=https://{LOST}:2380,b=https://{LOST}0:2380")
@@ -33,7 +33,9 @@ PLANE = Settings("a", LOST, card="lo", rest=True, members=f"a=https://{LOST}:238
     ],
 )
 def test_a_range_for_load_balancers_is_a_free_part_of_a_network(lan: str, why: str) -> None:
-    message = objection(IPv4Network(lan), [IPv4Interface("192.168.1.20/24")], {IPv4Address("192.168.1.1"): "a router"})
+    message = range_error(
+        IPv4Network(lan), [IPv4Interface("192.168.1.20/24")], {IPv4Address("192.168.1.1"): "a router"}
+    )
     assert message.startswith(why) and bool(message) == bool(why)
 
 
@@ -50,30 +52,30 @@ def stored(directory: Path, settings: Settings, monkeypatch: pytest.MonkeyPatch,
 def test_a_control_plane_takes_the_next_address_of_its_card(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     layout = stored(tmp_path, PLANE, monkeypatch, nat0=OTHER, lo=NEXT)
     layout.servers.touch()
-    moved = settle(layout)
+    moved = resolve_settings(layout)
     assert (moved.node_ip, moved.moved_from) == (NEXT, LOST)
     assert moved.members == f"a=https://{NEXT}:2380,b=https://{LOST}0:2380"
 
 
 def test_only_a_machine_without_others_changes_cards(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     layout = stored(tmp_path, replace(PLANE, members=""), monkeypatch, nat0=OTHER)
-    assert (settle(layout).node_ip, settle(layout).moved_from) == (OTHER, "")
+    assert (resolve_settings(layout).node_ip, resolve_settings(layout).moved_from) == (OTHER, "")
     layout.servers.touch()
-    assert settle(layout).node_ip == LOST
+    assert resolve_settings(layout).node_ip == LOST
 
 
 def test_the_range_that_the_kubelet_has_noted_counts_unless_the_user_names_one(tmp_path: Path) -> None:
     write_settings(layout := Layout(tmp_path), Settings("a", "127.0.0.1", lan="192.0.2.16/28"))
     layout.servers.with_name(LAN).write_text("192.0.2.32/28")
-    assert settle(layout).lan == "192.0.2.32/28"
-    assert settle(layout, lan="").lan == ""
+    assert resolve_settings(layout).lan == "192.0.2.32/28"
+    assert resolve_settings(layout, lan="").lan == ""
 
 
 def test_a_cluster_that_was_up_keeps_its_ranges(tmp_path: Path) -> None:
     write_settings(layout := Layout(tmp_path), Settings("a", "127.0.0.1"))
     layout.config.touch()
     with pytest.raises(LabError, match="only a new cluster can have another"):
-        settle(layout, network=1)
+        resolve_settings(layout, network=1)
 
 
 @pytest.mark.parametrize(
@@ -94,7 +96,7 @@ def test_the_supervisor_runs_its_program_until_a_change_is_followed(tmp_path: Pa
         runs.append(os.waitpid(pid, 0))
         then()
 
-    follower, file = Follower(reap), tmp_path / "range"
+    follower, file = AddressWatcher(reap), tmp_path / "range"
     expected = {"address": "127.0.0.1", "file": file, "content": "x", "is_due": False, "argv": ["/bin/true"], "env": {}}
     follower.expect(expected)
     follower.check(0)

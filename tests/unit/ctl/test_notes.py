@@ -22,7 +22,7 @@ def state(path, *files, is_old=True):
 
 def printed(layout):
     lines = []
-    with notes.reported(layout, lines.append):
+    with notes.report_after(layout, lines.append):
         (layout.pki / "store.crt").unlink(missing_ok=True)  # as the upgrade does
     return "\n".join(lines)
 
@@ -48,7 +48,7 @@ def test_only_the_notes_that_apply_are_printed(tmp_path):
 
 def test_notes_stay_due_after_a_failed_upgrade(tmp_path):
     layout = state(tmp_path, "pki/ca.crt")
-    with pytest.raises(OSError), notes.reported(layout, pytest.fail):
+    with pytest.raises(OSError), notes.report_after(layout, pytest.fail):
         raise OSError
     assert "ReadWriteOncePod" in printed(layout)
 

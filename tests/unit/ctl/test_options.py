@@ -7,7 +7,7 @@ import pytest
 
 from ctl.local.machines.invitation import read_shared, write_shared
 from ctl.local.state.options import BACKUPS, PLANES
-from ctl.local.state.settings import Settings, meant_for
+from ctl.local.state.settings import Settings, settings_for
 from ctl.local.up import up
 
 MACHINE = Settings("b", "192.0.2.2")
@@ -38,4 +38,4 @@ def test_a_node_ignores_settings_that_are_unknown_or_not_meant_for_it() -> None:
     ],
 )
 def test_control_planes_and_backups_get_the_released_settings(receiver: str, names: str) -> None:
-    assert meant_for(receiver, asdict(MACHINE)).keys() >= set(names.split())
+    assert settings_for(receiver, asdict(MACHINE)).keys() >= set(names.split())

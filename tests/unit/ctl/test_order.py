@@ -4,10 +4,10 @@ import pytest
 
 from control.api.nodes import RELEASE
 from ctl.local.machines.clusterlock import LEASE_S, holder
-from ctl.local.machines.order import obstacles, work_together
+from ctl.local.machines.order import are_compatible, upgrade_blockers
 from ctl.local.machines.overview import Machine, Member
-from ctl.local.rolling import what_is_left
-from ctl.local.running.upgrade import steps
+from ctl.local.rolling import next_steps
+from ctl.local.running.upgrade import restart_groups
 from ctl.local.state.components import Component, Probe
 from ctl.local.state.settings import Settings
 from protos.k8s import core_v1_pb2 as core
@@ -24,31 +24,31 @@ def machine(name: str, release: str = "", is_plane: bool = True, member: Member 
 
 def test_control_planes_come_first() -> None:
     everyone = [machine("a", NEW), machine("b", OLD), machine("c"), machine("d", OLD, False, None)]
-    [why] = obstacles(NEW, "d", everyone)
+    [why] = upgrade_blockers(NEW, "d", everyone)
     assert why == f"control planes come first: upgrade b and c from {OLD} to {NEW}"
-    assert [*obstacles(NEW, "b", everyone)] == []
-    assert [*obstacles(NEW, "d", [machine("a", NEW), *everyone[3:]])] == []
+    assert [*upgrade_blockers(NEW, "b", everyone)] == []
+    assert [*upgrade_blockers(NEW, "d", [machine("a", NEW), *everyone[3:]])] == []
 
 
 def test_another_control_plane_that_is_down_comes_before_an_upgrade() -> None:
-    [why] = obstacles(NEW, "a", [machine("a", OLD), machine("b", OLD, member=None), machine("c", OLD)])
+    [why] = upgrade_blockers(NEW, "a", [machine("a", OLD), machine("b", OLD, member=None), machine("c", OLD)])
     assert "the cluster needs b during the upgrade" in why
 
 
 def test_further_nodes_of_this_machine_are_upgraded_with_it() -> None:
     everyone = [machine("a", OLD), machine("a-2", OLD, False, None), machine("b", OLD, False, None)]
-    assert what_is_left(Settings("a", "192.0.2.1", nodes=2), everyone[:2]) == []
-    assert what_is_left(Settings("a", "192.0.2.1", nodes=2), everyone) == [
+    assert next_steps(Settings("a", "192.0.2.1", nodes=2), everyone[:2]) == []
+    assert next_steps(Settings("a", "192.0.2.1", nodes=2), everyone) == [
         "next: install it on b, and run 'ctl upgrade' there"
     ]
 
 
 def test_versions_far_apart_do_not_work_together() -> None:
-    [why] = obstacles("0.4.0", "a", [machine("a", OLD), machine("b", NEW)])
+    [why] = upgrade_blockers("0.4.0", "a", [machine("a", OLD), machine("b", NEW)])
     assert why.startswith(f"b runs knarr {NEW}, which is not compatible with 0.4.0")
     foreign = machine("b", is_plane=False, member=None)
     foreign.node.status.nodeInfo.kubeletVersion = "v1.36.2"
-    assert [*obstacles("0.4.0", "a", [machine("a", OLD), foreign])] == []
+    assert [*upgrade_blockers("0.4.0", "a", [machine("a", OLD), foreign])] == []
 
 
 @pytest.mark.parametrize(
@@ -63,7 +63,7 @@ def test_versions_far_apart_do_not_work_together() -> None:
     ],
 )
 def test_one_minor_version_apart_is_fine(one: str, other: str, do: bool) -> None:
-    assert work_together(one, other) is work_together(other, one) is do
+    assert are_compatible(one, other) is are_compatible(other, one) is do
 
 
 def test_a_machine_that_is_silent_is_not_being_upgraded_any_more() -> None:
@@ -76,14 +76,14 @@ def test_a_machine_that_is_silent_is_not_being_upgraded_any_more() -> None:
 def test_an_api_server_stops_before_its_store_if_there_are_others() -> None:
     names = ("cri_runtime", "store", "apiserver", "scheduler")
     runtime, store, apiserver, scheduler = everyone = [Component(name, [], "", Probe.GRPC) for name in names]
-    assert steps(everyone, everyone, together=True) == [[runtime], [store, apiserver], [scheduler]]
-    assert steps([store], everyone, together=True) == [[store, apiserver]], "it has been replaced before"
-    assert steps(everyone, everyone, together=False) == [[each] for each in everyone]
+    assert restart_groups(everyone, everyone, together=True) == [[runtime], [store, apiserver], [scheduler]]
+    assert restart_groups([store], everyone, together=True) == [[store, apiserver]], "it has been replaced before"
+    assert restart_groups(everyone, everyone, together=False) == [[each] for each in everyone]
 
 
 def test_the_runtime_of_an_additional_node_is_replaced_with_its_kubelet() -> None:
     names = ("cri_runtime", "cri_runtime-2", "apiserver", "kubelet", "kubelet-2")
     first, second, apiserver, kubelet, other = everyone = [Component(name, [], "", Probe.GRPC) for name in names]
-    assert steps(everyone, everyone, together=False) == [[first], [apiserver], [kubelet], [second, other]]
-    assert steps([first, second], everyone, together=False) == [[first], [second]]
-    assert steps([other], everyone, together=False) == [[other]]
+    assert restart_groups(everyone, everyone, together=False) == [[first], [apiserver], [kubelet], [second, other]]
+    assert restart_groups([first, second], everyone, together=False) == [[first], [second]]
+    assert restart_groups([other], everyone, together=False) == [[other]]

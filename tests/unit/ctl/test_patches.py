@@ -9,9 +9,9 @@ import pytest
 
 from control.api import errors
 from ctl.errors import CtlError
-from ctl.verbs.edit import kept_on_failure, merge_patch
+from ctl.verbs.edit import merge_patch, save_on_failure
 from ctl.verbs.label import check_overwrites, outcome, split_changes
-from ctl.verbs.run import patched
+from ctl.verbs.run import apply_patch
 
 
 def test_edit_sends_only_what_the_user_changed() -> None:
@@ -24,9 +24,9 @@ def test_an_edited_file_is_kept_when_the_server_refuses_it(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
-    with kept_on_failure("fine"):
+    with save_on_failure("fine"):
         pass
-    with pytest.raises(errors.Conflict), kept_on_failure("an hour's work"):
+    with pytest.raises(errors.Conflict), save_on_failure("an hour's work"):
         raise errors.Conflict("the object has been modified")
     [file] = tmp_path.iterdir()
     assert file.read_text() == "an hour's work"
@@ -44,13 +44,13 @@ def test_an_edited_file_is_kept_when_the_server_refuses_it(
 def test_the_object_that_run_creates_can_be_patched(
     make_pod: Callable[..., Any], patch_type: str, patch: str, image: str
 ) -> None:
-    result = patched(make_pod(), patch, patch_type)
+    result = apply_patch(make_pod(), patch, patch_type)
     assert (result.spec.nodeName, result.spec.containers[0].image) == ("a", image)
 
 
 def test_a_wrong_override_is_named(make_pod: Callable[..., Any]) -> None:
     with pytest.raises(CtlError, match=r"--overrides: spec\.nodeNam: unknown field"):
-        patched(make_pod(), '{"spec": {"nodeNam": "a"}}', "merge")
+        apply_patch(make_pod(), '{"spec": {"nodeNam": "a"}}', "merge")
 
 
 def test_labels_are_distinguished_from_names_by_their_form() -> None:

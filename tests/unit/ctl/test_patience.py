@@ -20,7 +20,7 @@ async def test_time_in_which_a_component_waits_for_the_machine_does_not_count(
 ) -> None:
     monkeypatch.setattr(patience, "CHECK_INTERVAL_S", 0.05)
     monkeypatch.setattr(patience.children, "activity", lambda _: (0.0, starved))
-    waiting = patience.patiently(work(), lambda: identify(os.getpid()), 0.2)
+    waiting = patience.wait_adjusted_for_load(work(), lambda: identify(os.getpid()), 0.2)
     if starved:
         assert await waiting == "done"
     else:
@@ -31,4 +31,4 @@ async def test_time_in_which_a_component_waits_for_the_machine_does_not_count(
 async def test_a_component_without_a_process_is_not_waited_for_for_ever(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(patience, "CHECK_INTERVAL_S", 0.05)
     with pytest.raises(TimeoutError):
-        await patience.patiently(work(), lambda: None, 0.1)
+        await patience.wait_adjusted_for_load(work(), lambda: None, 0.1)

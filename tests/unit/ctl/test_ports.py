@@ -5,24 +5,24 @@ from itertools import permutations, product
 import pytest
 
 from ctl.lab.cluster import OFFSETS
-from ctl.local.running.ports import SHIFTS, free_shift, shift_of, shifted
+from ctl.local.running.ports import PORT_OFFSETS, free_shift, shift_of, with_port_offset
 from ctl.local.running.servers import api_server_of
-from ctl.local.state.settings import PORTS, Settings, beside
+from ctl.local.state.settings import PORTS, Settings, avoid_port_collisions
 from ctl.sudo import as_typed, with_sudo
 
 
 def test_no_port_of_one_cluster_meets_a_port_of_another() -> None:
     distances = {abs(one - other) for one, other in product(PORTS.values(), repeat=2)} - {0}
     assert 1000 in distances  # the REST port of one, and the apiserver of the next
-    assert not distances & {abs(one - other) for one, other in product(SHIFTS, repeat=2)}
-    assert max(PORTS.values()) + SHIFTS[-1] < 30_000 and min(PORTS.values()) + OFFSETS[0] > max(PORTS.values())
+    assert not distances & {abs(one - other) for one, other in product(PORT_OFFSETS, repeat=2)}
+    assert max(PORTS.values()) + PORT_OFFSETS[-1] < 30_000 and min(PORTS.values()) + OFFSETS[0] > max(PORTS.values())
 
 
 def test_the_first_shift_is_taken_that_meets_nobody() -> None:
     assert shift_of(set()) == 0
     assert shift_of({7443}) == 300
     assert shift_of({7443, 10259 + 300, 5600}) == 900
-    assert free_shift() in SHIFTS
+    assert free_shift() in PORT_OFFSETS
 
 
 @pytest.mark.parametrize(
@@ -37,7 +37,7 @@ def test_the_first_shift_is_taken_that_meets_nobody() -> None:
     ],
 )
 def test_the_advised_command_is_the_typed_one(typed: str, advised: str) -> None:
-    assert shifted(typed.split(), 300) == advised.split()
+    assert with_port_offset(typed.split(), 300) == advised.split()
 
 
 def test_advice_goes_by_sudo_where_the_command_did(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -50,7 +50,9 @@ def test_advice_goes_by_sudo_where_the_command_did(monkeypatch: pytest.MonkeyPat
 
 @pytest.mark.parametrize("order", [*permutations((0, 1000, 2000, 3000))])
 def test_clusters_whose_offsets_differ_by_a_thousand_share_no_port(order: tuple[int, ...]) -> None:
-    everyone = [beside(Settings("n", "192.0.2.1", offset), order[:at]) for at, offset in enumerate(order)]
+    everyone = [
+        avoid_port_collisions(Settings("n", "192.0.2.1", offset), order[:at]) for at, offset in enumerate(order)
+    ]
     ports = [each.port(listener) for each in everyone for listener in PORTS]
     assert len({*ports}) == len(ports)
     assert everyone[0] == Settings("n", "192.0.2.1", order[0]), "a cluster without such a neighbour has the usual ones"

@@ -42,7 +42,7 @@ def layout(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Layout]:
     prepare(instance, Settings("node", "127.0.0.1"))
     yield instance
     for path in instance.run.glob("*.pid"):
-        if process := processes.recorded(path):
+        if process := processes.read_pid_file(path):
             end = os.pidfd_open(process.pid)
             os.kill(process.pid, signal.SIGKILL)
             select.select([end], [], [])  # until then the next test would find it by its command line
@@ -70,7 +70,7 @@ def test_a_lost_pid_file_is_made_up_for_by_the_command_line(layout: Layout) -> N
     started = processes.start(sleeper(), layout)
     layout.pid_file("sleeper").unlink()
     assert processes.find(sleeper(), layout) == started.process
-    assert processes.recorded(layout.pid_file("sleeper")) == started.process
+    assert processes.read_pid_file(layout.pid_file("sleeper")) == started.process
 
 
 def test_a_component_is_started_and_found_though_its_pid_file_cannot_be_written(layout: Layout) -> None:
@@ -80,7 +80,7 @@ def test_a_component_is_started_and_found_though_its_pid_file_cannot_be_written(
     assert not layout.pid_file("sleeper").exists()
     assert processes.find(sleeper(), layout) == started.process
     obstacle.rmdir()
-    assert processes.find(sleeper(), layout) == processes.recorded(layout.pid_file("sleeper"))
+    assert processes.find(sleeper(), layout) == processes.read_pid_file(layout.pid_file("sleeper"))
 
 
 def test_a_started_process_can_be_known_by_its_words_at_once(layout: Layout) -> None:
@@ -92,13 +92,13 @@ def test_a_started_process_can_be_known_by_its_words_at_once(layout: Layout) -> 
 def test_a_pid_that_belongs_to_somebody_else_now_is_nobody(layout: Layout) -> None:
     path = layout.pid_file("other")
     path.write_text(json.dumps({"pid": os.getpid(), "started_ticks": 1}))
-    assert processes.recorded(path) is None
+    assert processes.read_pid_file(path) is None
 
 
 @pytest.mark.parametrize("text", ["", "{", "[]", '{"pid": "x"}'])
 def test_a_damaged_pid_file_is_none(layout: Layout, text: str) -> None:
     layout.pid_file("other").write_text(text)
-    assert processes.recorded(layout.pid_file("other")) is None
+    assert processes.read_pid_file(layout.pid_file("other")) is None
 
 
 async def test_stop_lets_a_process_drain(layout: Layout) -> None:

@@ -4,7 +4,7 @@ import pytest
 
 from control.api.kinds import KINDS
 from ctl.errors import CtlError
-from ctl.objects.resources import Request, kind_named, named, one_object, parse_requests
+from ctl.objects.resources import Request, format_name, one_object, parse_requests, resolve_kind
 
 
 def kinds(*words: str) -> list[tuple[str, tuple[str, ...]]]:
@@ -56,12 +56,12 @@ def test_one_object_takes_a_default_kind() -> None:
 
 
 def test_names_carry_the_group() -> None:
-    assert named(kind_named("deploy"), "x") == "deployment.apps/x"
-    assert named(kind_named("po"), "x") == "pod/x"
-    assert Request(kind_named("po")).names == ()
+    assert format_name(resolve_kind("deploy"), "x") == "deployment.apps/x"
+    assert format_name(resolve_kind("po"), "x") == "pod/x"
+    assert Request(resolve_kind("po")).names == ()
 
 
 def test_a_printed_name_is_read_back() -> None:
     for kind in KINDS:
-        assert kinds(named(kind, "x")) == [(kind.plural, ("x",))]
+        assert kinds(format_name(kind, "x")) == [(kind.plural, ("x",))]
     assert kinds("deployment.v1.apps/x") == [("deployments", ("x",))]

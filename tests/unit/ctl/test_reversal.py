@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from ctl.objects.reversal import ChangedSince, fresh, reverted
+from ctl.objects.reversal import RevertConflict, for_recreation, revert_change
 
 
 def deployment(replicas: int, image: str, **labels: str) -> dict[str, Any]:
@@ -17,23 +17,23 @@ def deployment(replicas: int, image: str, **labels: str) -> dict[str, Any]:
 
 def test_later_changes_of_other_fields_stay() -> None:
     now = deployment(3, "v2", tier="x")
-    result = reverted(deployment(1, "v1"), deployment(3, "v1"), now)
+    result = revert_change(deployment(1, "v1"), deployment(3, "v1"), now)
     assert result == {**now, "spec": {**now["spec"], "replicas": 1}}
     assert result["metadata"]["resourceVersion"] == "3"  # so a write in between is a conflict
 
 
 def test_a_later_change_of_the_same_field_is_not_lost() -> None:
-    with pytest.raises(ChangedSince, match=r"^spec.replicas$"):
-        reverted(deployment(1, "v1"), deployment(3, "v1"), deployment(5, "v1"))
+    with pytest.raises(RevertConflict, match=r"^spec.replicas$"):
+        revert_change(deployment(1, "v1"), deployment(3, "v1"), deployment(5, "v1"))
 
 
 def test_fields_that_were_added_and_removed() -> None:
     before, after = deployment(1, "v1", a="1"), deployment(1, "v1", b="2")
-    assert reverted(before, after, after)["metadata"]["labels"] == {"a": "1"}
+    assert revert_change(before, after, after)["metadata"]["labels"] == {"a": "1"}
 
 
 def test_a_change_that_is_undone_already_stays_undone() -> None:
-    assert reverted(deployment(1, "v1"), deployment(3, "v1"), deployment(1, "v1")) == deployment(1, "v1")
+    assert revert_change(deployment(1, "v1"), deployment(3, "v1"), deployment(1, "v1")) == deployment(1, "v1")
 
 
 def test_a_deleted_pod_may_go_to_another_node() -> None:
@@ -43,4 +43,8 @@ def test_a_deleted_pod_may_go_to_another_node() -> None:
         "spec": {"nodeName": "n1", "containers": []},
         "status": {"phase": "Running"},
     }
-    assert fresh(pod) == {"kind": "Pod", "metadata": {"name": "a", "labels": {"a": "1"}}, "spec": {"containers": []}}
+    assert for_recreation(pod) == {
+        "kind": "Pod",
+        "metadata": {"name": "a", "labels": {"a": "1"}},
+        "spec": {"containers": []},
+    }

@@ -20,7 +20,7 @@ from ctl.local.running.ports import have_same_listener
 from ctl.url import command, reach, targets
 from ctl.url.reach import Shell, Unreachable, local_addresses
 from ctl.url.urls import NotReady, Socket, Target, Url
-from knarr.rpc.calls import finish
+from knarr.rpc.calls import run_blocking
 
 
 def route_urls(*manifests: Any) -> list[Url]:
@@ -199,7 +199,7 @@ class Subject:
         return self._backends
 
     def urls(self, timeout_s: float, every: bool = False) -> list[str]:
-        return list(map(str, finish(command.wait_for_urls(self, Shell, "It", "See why.", every, timeout_s))))
+        return list(map(str, run_blocking(command.wait_for_urls(self, Shell, "It", "See why.", every, timeout_s))))
 
 
 def test_the_command_waits_and_prefers_a_url_that_needs_no_options(ports: tuple[int, int]) -> None:

@@ -12,7 +12,7 @@ from ctl.connecting.context import Context
 from ctl.main import ROOT
 from ctl.parsing import cli
 from ctl.parsing.cli import Command, Group
-from ctl.parsing.words import HelpWanted, UsageError, read
+from ctl.parsing.words import HelpRequested, UsageError, read
 
 
 @cli.command(usage_code=125)
@@ -119,7 +119,7 @@ def test_a_wrong_line_names_its_fault_and_the_help(words: str, message: str) -> 
     [("", ()), ("-h", ()), ("probe x -h", ("probe",)), ("try --help", ("probe",)), ("start --help", ("start",))],
 )
 def test_help_is_that_of_the_command(words: str, path: tuple[str, ...]) -> None:
-    with pytest.raises(HelpWanted) as caught:
+    with pytest.raises(HelpRequested) as caught:
         read(SOME, words.split(), Context)
     assert caught.value.path == path
 

@@ -14,7 +14,7 @@ import grpc
 import pytest
 
 from knarr.rpc import blocking
-from knarr.rpc.calls import CallFailed, Service, finish, methods_of
+from knarr.rpc.calls import CallFailed, Service, methods_of, run_blocking
 from knarr.rpc.serving import new_server
 from protos.knarr import images_pb2 as pb
 from protos.knarr import images_pb2_grpc
@@ -67,7 +67,7 @@ async def ask(tmp_path: Path) -> AsyncIterator[Ask]:
     await server.start()
 
     def run(function: Callable[[Any], Any]) -> Any:
-        return finish(function(images_at(endpoint)))
+        return run_blocking(function(images_at(endpoint)))
 
     yield lambda function: asyncio.to_thread(run, function)
     await server.stop(None)
@@ -107,7 +107,7 @@ async def test_a_stream_may_be_refused_in_the_middle(ask: Ask) -> None:
 
 
 async def test_credit_is_given_again(ask: Ask, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(blocking, "OUR_WINDOW_BYTES", 100_000)
+    monkeypatch.setattr(blocking, "RECEIVE_WINDOW_BYTES", 100_000)
 
     async def work(images: Any) -> int:
         return sum([len((await images.Inspect(pb.InspectRequest(image="x"))).config) for _ in range(5)])
@@ -152,7 +152,7 @@ async def inspect(images: Any, timeout: float | None = None) -> Any:
 
 def test_a_missing_socket_is_reported(tmp_path: Path) -> None:
     with pytest.raises(CallFailed, match="UNAVAILABLE: No such file or directory"):
-        finish(inspect(images_at(f"unix://{tmp_path}/x")))
+        run_blocking(inspect(images_at(f"unix://{tmp_path}/x")))
 
 
 @pytest.mark.parametrize(
@@ -181,10 +181,10 @@ def test_a_server_that_does_not_speak_grpc_is_reported(answer: bytes | None, mes
         with ThreadPoolExecutor() as threads:
             served = threads.submit(serve)
             with pytest.raises(CallFailed, match=message):
-                finish(inspect(images, timeout=0.1 if answer is None else 60))
+                run_blocking(inspect(images, timeout=0.1 if answer is None else 60))
             served.result()
 
 
 def test_a_coroutine_that_needs_a_loop_is_refused() -> None:
     with pytest.raises(RuntimeError, match="needs an event loop"):
-        finish(asyncio.sleep(0))
+        run_blocking(asyncio.sleep(0))

@@ -7,13 +7,13 @@ import pytest
 
 from knarr.linux import nft
 from knarr.linux.firewall import kernel, legacy
-from knarr.linux.firewall.packets import Packet, of_pods, of_services
+from knarr.linux.firewall.packets import Packet, pod_packets, service_packets
 from knarr.linux.firewall.plan import Delete, Insert, Trust, obstacles, plan, withdraw
 from knarr.linux.firewall.ruleset import Chain, Rule, Table
 from knarr.linux.netlink import Message, attr
 
-PODS = of_pods("knarr0", "10.244.0.2", "eth0")
-SERVICES = of_services("knarr0", "10.244.0.2", "10.96.0.1", "eth0")
+PODS = pod_packets("knarr0", "10.244.0.2", "eth0")
+SERVICES = service_packets("knarr0", "10.244.0.2", "10.96.0.1", "eth0")
 POLICIES = "-P INPUT ACCEPT\n-P FORWARD {}\n-P OUTPUT ACCEPT\n"
 COMMENT = "knarr: me"
 MINE = f'-A FORWARD -m mark --mark 0x1000/0x1000 -m comment --comment "{COMMENT}" -j ACCEPT\n'
@@ -133,11 +133,11 @@ def test_chains_in_a_circle_and_to_nowhere_end() -> None:
 )
 def test_only_relevant_netfilter_messages_cause_a_check(kind: int, table: str, does: bool) -> None:
     message = Message(nft.SUBSYSTEM << 8 | kind, bytes(4) + attr(1, table))
-    assert kernel.matters(message, frozenset({"knarr_mine"})) is does
+    assert kernel.is_relevant(message, frozenset({"knarr_mine"})) is does
 
 
 def test_ipv6_packets_meet_the_tables_of_their_family() -> None:
-    packet = of_services("knarr0", "10.244.0.2", "fd00::1", "eth0")
+    packet = service_packets("knarr0", "10.244.0.2", "fd00::1", "eth0")
     chains = {"INPUT": Chain("INPUT", nft.INPUT, 0, nft.DROP, (Rule(1, ()),))}
     assert obstacles([Table(nft.NFPROTO_IPV6, "filter", chains)], packet)
     assert isinstance(packet[0], Packet) and not obstacles([Table(nft.NFPROTO_IPV6, "filter", chains)], PODS)

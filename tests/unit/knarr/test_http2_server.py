@@ -10,7 +10,7 @@ import grpc
 import hpack
 import pytest
 
-from knarr.rpc.http2 import Server, UnaryCall, connection, core, frames, prompt
+from knarr.rpc.http2 import Server, UnaryCall, connection, core, fast_path, frames
 from knarr.rpc.http2.frames import ErrorCode, frame
 from knarr.rpc.http2.headers import HeadReader, literal, trailers
 
@@ -43,7 +43,7 @@ class _Prompt:
             call.reply(encoded)
         return True
 
-    @prompt(_attempt)
+    @fast_path(_attempt)
     async def answer(self, request: bytes, context: grpc.aio.ServicerContext) -> bytes:
         return await _echo(request, context)
 
@@ -226,11 +226,11 @@ async def test_every_call_is_counted_once_however_it_ends(server: Server, method
     ended = {grpc.StatusCode.OK: 2, grpc.StatusCode.CANCELLED: 1}  # a large answer waits for credit, but is answered
     ended |= {grpc.StatusCode[name]: 1 for name in ("UNKNOWN", "DEADLINE_EXCEEDED", "NOT_FOUND")}
     await eventually(lambda: server.handled[path] == [ended.get(code, 0) for code in grpc.StatusCode])
-    assert server.under_way() == {path: 1}
+    assert server.in_flight() == {path: 1}
     client.writer.close()
     ended[grpc.StatusCode.CANCELLED] += 1
     await eventually(lambda: server.handled[path] == [ended.get(code, 0) for code in grpc.StatusCode])
-    assert not server.under_way()
+    assert not server.in_flight()
 
 
 async def test_bytes_of_messages_are_known_from_the_credit(server: Server) -> None:

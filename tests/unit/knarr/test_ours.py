@@ -27,17 +27,17 @@ def run(*command: str | Path, cwd: Path, **variables: str) -> "subprocess.Comple
 
 
 def test_our_own_packages_are_not_foreign() -> None:
-    assert ours.foreign() == {} and ours.complaint() == ""
+    assert ours.find_shadowed() == {} and ours.shadowing_error() == ""
 
 
 def test_the_remedy_follows_from_where_the_package_is() -> None:
     places = {"protos": "/home/me/protos"}
-    assert ours.sentence({}, "/home/me", "") == ""
-    assert ours.sentence(places, "/home/me", "").endswith(
+    assert ours.format_error({}, "/home/me", "") == ""
+    assert ours.format_error(places, "/home/me", "").endswith(
         "run the command in another directory, or rename that package"
     )
-    assert ours.sentence(places, "/", "/opt:/home/me").endswith("remove /home/me from PYTHONPATH")
-    assert ours.sentence(places, "/", "").endswith("for example with 'pipx install'")
+    assert ours.format_error(places, "/", "/opt:/home/me").endswith("remove /home/me from PYTHONPATH")
+    assert ours.format_error(places, "/", "").endswith("for example with 'pipx install'")
 
 
 def test_a_package_that_was_installed_over_ours_is_named(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -47,8 +47,8 @@ def test_a_package_that_was_installed_over_ours_is_named(tmp_path: Path, monkeyp
         (info / "RECORD").write_text(f"{file},,\n")
     monkeypatch.syspath_prepend(str(tmp_path))
     monkeypatch.setattr(ours, "HOME", str(tmp_path))
-    assert ours.shared() == {"control": "python-control"}
-    monkeypatch.setattr(ours, "foreign", lambda names: {})
+    assert ours.find_shared_directories() == {"control": "python-control"}
+    monkeypatch.setattr(ours, "find_shadowed", lambda names: {})
     assert "-m pip uninstall python-control'" in ours.explanation()
 
 
@@ -99,8 +99,8 @@ def test_a_checkout_whose_generated_code_is_older_than_its_source_is_reported(tm
         path.touch()
     os.utime(folder / "kv.proto", (2, 2))
     os.utime(tmp_path / "protos/fields.tsv", (1, 1))
-    assert ours.stale(str(tmp_path)) == ""  # an installed package has the times of its archive
+    assert ours.stale_code_error(str(tmp_path)) == ""  # an installed package has the times of its archive
     (tmp_path / "pyproject.toml").touch()
-    assert ours.stale(str(tmp_path)).endswith(f"-m pip install --editable {tmp_path}'")
+    assert ours.stale_code_error(str(tmp_path)).endswith(f"-m pip install --editable {tmp_path}'")
     os.utime(tmp_path / "protos/fields.tsv", (3, 3))
-    assert ours.stale(str(tmp_path)) == ""
+    assert ours.stale_code_error(str(tmp_path)) == ""

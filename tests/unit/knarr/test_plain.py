@@ -7,10 +7,10 @@ from google.protobuf.descriptor import Descriptor, FieldDescriptor
 from hypothesis import given
 from hypothesis import strategies as st
 
-from knarr.rpc.plain import contract
+from knarr.rpc.plain import load_protos
 from protos.knarr import images_pb2, images_plain_pb2
 
-PLAIN = contract(images_plain_pb2)
+PLAIN = load_protos(images_plain_pb2)
 MESSAGES = images_pb2.DESCRIPTOR.message_types_by_name
 TEXTS = st.text(st.characters(exclude_categories=["Cs"]), max_size=200)
 SCALARS: dict[int, st.SearchStrategy[Any]] = {

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 import uvloop
 
-from knarr.programs import ended, run, start
+from knarr.programs import run, start, wait_for_exit
 
 
 async def test_a_programs_output_and_exit_code_are_returned() -> None:
@@ -49,7 +49,7 @@ async def test_cancelling_ends_it_and_what_it_started(tmp_path: Path) -> None:
 async def test_the_end_by_a_signal() -> None:
     process = start(["sleep", "1000"])
     process.kill()
-    assert await ended(process) == await ended(process) == -9
+    assert await wait_for_exit(process) == await wait_for_exit(process) == -9
 
 
 def test_no_python_runs_between_fork_and_exec() -> None:

@@ -5,15 +5,15 @@ import logging
 
 import pytest
 
-from knarr.process import OUR_LOGGERS, configure_logging
-from knarr.redaction import redacted
+from knarr.process import PACKAGE_LOGGERS, configure_logging
+from knarr.redaction import redact
 
 
 @pytest.fixture(autouse=True)
 def logging_as_before() -> object:
     root = logging.getLogger()
     handlers, level = root.handlers[:], root.level
-    ours = [logging.getLogger(name) for name in OUR_LOGGERS]
+    ours = [logging.getLogger(name) for name in PACKAGE_LOGGERS]
     yield
     root.handlers[:] = handlers
     root.setLevel(level)
@@ -39,9 +39,9 @@ def logging_as_before() -> object:
     ],
 )
 def test_secrets_are_written_over(text: str) -> None:
-    shown = redacted(text)
+    shown = redact(text)
     assert "hunter2" not in shown and "xxxxx" in shown
-    assert redacted(shown) == shown
+    assert redact(shown) == shown
 
 
 @pytest.mark.parametrize(
@@ -55,7 +55,7 @@ def test_secrets_are_written_over(text: str) -> None:
     ],
 )
 def test_other_text_stays(text: str) -> None:
-    assert redacted(text) == text
+    assert redact(text) == text
 
 
 @pytest.mark.parametrize("log_format", ["text", "json"])

@@ -13,9 +13,9 @@ UPLINK = "# uplink\nnameserver 192.0.2.53\nnameserver fe80::1%eth0\nsearch lan.e
 
 def test_servers_that_others_can_reach_stay_as_written() -> None:
     text = "; mine\nsearch a.example b.example\nnameserver 192.0.2.1\nnameserver fe80::1%eth0\noptions ndots:2 rotate\n"
-    assert for_pods(text, [UPLINK]) == resolver.ForPods(text)
+    assert for_pods(text, [UPLINK]) == resolver.PodResolvConf(text)
     mixed = for_pods("nameserver 127.0.0.1\nnameserver 192.0.2.1\n", [UPLINK])
-    assert mixed == resolver.ForPods("nameserver 192.0.2.1\n")
+    assert mixed == resolver.PodResolvConf("nameserver 192.0.2.1\n")
 
 
 @pytest.mark.parametrize("local", ["127.0.0.53", "127.0.0.1", "::1", "0.0.0.0"])
@@ -47,7 +47,7 @@ def test_the_last_search_counts_and_a_domain_is_one() -> None:
 
 def test_odd_files_are_read(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     node, behind = tmp_path / "resolv.conf", tmp_path / "behind"
-    monkeypatch.setattr(resolver, "BEHIND", (tmp_path / "none", behind))
+    monkeypatch.setattr(resolver, "UPSTREAM_FILES", (tmp_path / "none", behind))
     node.write_bytes(b"\xef\xbb\xbfnameserver 127.0.0.53\r\n# caf\xe9\r\n")
     behind.write_bytes(b"nameserver\t192.0.2.7\r\n")
     assert resolver.read_for_pods(node).text == "nameserver\t192.0.2.7\n"

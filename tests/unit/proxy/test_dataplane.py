@@ -28,10 +28,10 @@ async def test_a_listener_accepts_connections_once_its_status_is_reported():
 
 async def test_another_process_starts_when_the_data_plane_is_busy(monkeypatch):
     """New connections are divided, each is counted once, and session affinity holds."""
-    reports, sum_up = [], workers.sum_up
+    reports, sum_up = [], workers.merge_reports
     monkeypatch.setattr(workers, "BUSY", 0.0)  # whoever accepts a connection is busy for a second
-    monkeypatch.setattr(workers.Processors, "idle", lambda _: 1.0)
-    monkeypatch.setattr(workers, "sum_up", lambda each: reports.append(deepcopy(each)) or sum_up(each))
+    monkeypatch.setattr(workers.CpuMonitor, "idle", lambda _: 1.0)
+    monkeypatch.setattr(workers, "merge_reports", lambda each: reports.append(deepcopy(each)) or sum_up(each))
     serving = [await asyncio.start_server(answer, "127.0.0.1", 0) for _ in range(2)]
     backends = tuple(Backend(*server.sockets[0].getsockname()) for server in serving)
     web, kept = (

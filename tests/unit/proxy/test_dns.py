@@ -21,7 +21,7 @@ from protos.k8s.core_v1_pb2 import Service
 from protos.k8s.discovery_v1_pb2 import EndpointSlice
 from proxy.dns.records import addresses_of_name, resolve
 from proxy.dns.server import Resolver, serving
-from proxy.dns.turn import Turn
+from proxy.dns.turn import Handover
 
 ZONE = "cluster.local"
 
@@ -175,7 +175,7 @@ def test_no_message_makes_the_resolver_fail(message: bytes) -> None:
 @pytest.fixture
 async def servers(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[int]:
     """The port of a cluster DNS, which asks another one, of zone example.com, about what it does not know."""
-    monkeypatch.setattr(upstream, "PATIENCE_S", 0.2)
+    monkeypatch.setattr(upstream, "TIMEOUT_S", 0.2)
     far = Cluster([service("x", "10.0.0.1")], [])
     resolv_conf = tmp_path / "resolv.conf"
     resolv_conf.write_text("search a\nnameserver 127.0.0.2\nnameserver 127.0.0.1\n")  # nobody is at the first
@@ -254,7 +254,7 @@ async def test_a_silent_or_malformed_client_does_not_block_others(servers: int) 
 
 
 async def test_the_address_is_free_before_pods_answer_instead() -> None:
-    turn, log = Turn(), list[str]()
+    turn, log = Handover(), list[str]()
 
     async def serve() -> None:
         log.append("up")

@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 import pytest
 
 from proxy.balancer import Backend, Balancer, Policy
-from proxy.executors import Executors, kernel_can
+from proxy.executors import Executors, kernel_supports
 from proxy.kerneltable import KernelTable
 from proxy.policy import ranges
 from proxy.services import Listener
@@ -36,8 +36,8 @@ CLOSED = Backend("10.244.0.3", 8080, closed_to=ranges.network("10.244.1.0/24"))
     ],
 )
 def test_the_kernel_gets_what_it_can_do(changes: dict[str, Any], for_pods: bool, for_outside: bool) -> None:
-    assert kernel_can(replace(WEB, **changes), PODS) == for_pods
-    assert kernel_can(replace(WEB, **changes, from_outside=True), PODS) == for_outside
+    assert kernel_supports(replace(WEB, **changes), PODS) == for_pods
+    assert kernel_supports(replace(WEB, **changes, from_outside=True), PODS) == for_outside
 
 
 @dataclass(frozen=True)
@@ -57,9 +57,9 @@ def test_a_new_policy_or_field_keeps_the_listeners_that_use_it_in_the_proxy(from
     web = LimitedListener("a", "web", "", "TCP", "10.96.0.10", 80, "ExternalIP", from_outside=from_outside)
     pod = WeightedBackend("10.244.0.2", 8080)
     web = replace(web, backends=(pod,))  # type: ignore[arg-type]
-    assert kernel_can(web, PODS)
+    assert kernel_supports(web, PODS)
     changes: dict[str, Any] = {"policy": "fastest", "connections_max": 9, "backends": (pod._replace(weight=3),)}
-    assert [name for name, value in changes.items() if kernel_can(replace(web, **{name: value}), PODS)] == []
+    assert [name for name, value in changes.items() if kernel_supports(replace(web, **{name: value}), PODS)] == []
 
 
 def test_the_balancer_has_no_rule_for_plain_listeners_that_the_kernel_lacks() -> None:

@@ -53,7 +53,7 @@ async def test_the_first_connection_of_each_new_pod_is_reported_once(monkeypatch
 
 
 async def test_a_connection_may_come_before_the_slices(monkeypatch: Any) -> None:
-    monkeypatch.setattr(firsts, "LATER_S", 0.01)
+    monkeypatch.setattr(firsts, "LOOKUP_RETRY_S", 0.01)
     slices: list[Any] = []
     client = Client()
     reporter = FirstConnections(client, "n1", lambda address: slices)  # type: ignore[arg-type]

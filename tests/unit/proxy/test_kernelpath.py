@@ -15,7 +15,7 @@ from knarr.linux.netlink import NETLINK_NETFILTER, Netlink
 from proxy.balancer import Backend
 from proxy.dataplane import DataPlane
 from proxy.executors import Executors
-from proxy.kernelnews import First, Silence, read
+from proxy.kernelnews import FirstConnection, NoResponse, parse_packet
 from proxy.kernelpath import BACKENDS, LISTENERS, OUTSIDE, SELVES
 from proxy.kerneltable import KernelTable
 from proxy.services import Listener
@@ -36,13 +36,13 @@ def test_logged_packets_decode_to_first_connections_and_silent_pods() -> None:
         return header(6, "10.244.0.2", 20) + struct.pack("!HHIIBBHHH", 5555, 80, 0, 0, 0x50, flags, 0, 0, 0)
 
     client = IPv4Address("10.244.0.2")
-    assert read(tcp(0x12)) == First(client)
-    assert read(tcp(0x02)) == Silence(6, (client, 5555), (IPv4Address("10.96.0.10"), 80))
+    assert parse_packet(tcp(0x12)) == FirstConnection(client)
+    assert parse_packet(tcp(0x02)) == NoResponse(6, (client, 5555), (IPv4Address("10.96.0.10"), 80))
     datagram = header(17, "10.244.0.2", 8) + struct.pack("!HHHH", 5555, 53, 8, 0)
-    assert read(header(1, "10.244.0.3", 36) + bytes([3, 3, *bytes(6)]) + datagram) == Silence(
+    assert parse_packet(header(1, "10.244.0.3", 36) + bytes([3, 3, *bytes(6)]) + datagram) == NoResponse(
         17, (client, 5555), (IPv4Address("10.96.0.10"), 53), is_translated=True
     )
-    assert [read(packet) for packet in (b"", datagram[:20], b"\x60" + bytes(60))] == [None] * 3
+    assert [parse_packet(packet) for packet in (b"", datagram[:20], b"\x60" + bytes(60))] == [None] * 3
 
 
 @pytest.fixture
@@ -63,7 +63,7 @@ def sizes(table: str) -> list[int]:
     with Netlink(NETLINK_NETFILTER) as kernel:
 
         def size(name: str) -> int:
-            return len(list(nft.counted(kernel.request(nft.dump_elements(table, name)))))
+            return len(list(nft.parse_counters(kernel.request(nft.dump_elements(table, name)))))
 
         return [size(LISTENERS), size(OUTSIDE), sum(map(size, BACKENDS)), size(SELVES)]
 

@@ -18,9 +18,10 @@ from control.api.nodes import MACHINE
 from cri_runtime.linux.namespace import setns
 from knarr.linux.constants import CLONE_NEWNET
 from protos.k8s.core_v1_pb2 import Node
-from proxy.lan import machine_for
+from proxy.lan import owner_of
 from proxy.machines import split
-from proxy.podroutes import Machine, PodRoutes
+from proxy.podroutes import Host as Machine
+from proxy.podroutes import PodRoutes
 from proxy.wireguard import Key, Peer, peers_of
 from tests.forked import in_child
 
@@ -276,8 +277,8 @@ def test_a_machine_knows_its_nodes_while_they_have_its_old_address() -> None:
 def test_only_the_addresses_of_a_lost_machine_move() -> None:
     addresses = [f"192.0.2.{number}" for number in range(100, 200)]
     machines = ["10.0.0.1", "10.0.0.2", "10.0.0.3"]
-    before = {address: machine_for(address, machines) for address in addresses}
+    before = {address: owner_of(address, machines) for address in addresses}
     assert set(before.values()) == set(machines)
-    after = {address: machine_for(address, machines[:2]) for address in addresses}
+    after = {address: owner_of(address, machines[:2]) for address in addresses}
     assert all(after[address] == machine for address, machine in before.items() if machine != "10.0.0.3")
-    assert machine_for("192.0.2.1", []) == ""
+    assert owner_of("192.0.2.1", []) == ""

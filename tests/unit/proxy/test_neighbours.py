@@ -4,14 +4,14 @@ import socket
 
 import pytest
 
-from proxy.neighbours import HEAD, SILENCE_S, Hearsay, View, decode, encode
+from proxy.neighbours import HEAD, SILENCE_S, FailureDetector, View, decode, encode
 
 A, B, C = "192.0.2.1", "192.0.2.2", "192.0.2.3"
 LATER = SILENCE_S + 1
 
 
 def test_a_machine_is_lost_when_nobody_hears_it_any_more() -> None:
-    a = Hearsay()
+    a = FailureDetector()
     assert a.view(A, 0).lost == frozenset(), "nobody else has ever spoken"
     a.hear(B, [A, C], 0)
     a.hear(C, [A, B], 0)
@@ -26,14 +26,14 @@ def test_a_machine_is_lost_when_nobody_hears_it_any_more() -> None:
 
 
 def test_a_machine_that_others_do_not_hear_is_the_lost_one() -> None:
-    b = Hearsay()
+    b = FailureDetector()
     b.hear(A, [C], 0)
     b.hear(C, [A], 0)
     assert b.view(B, 0).lost == {B}
 
 
 def test_a_machine_that_hears_nobody_is_lost_and_soon_silent() -> None:
-    b = Hearsay()
+    b = FailureDetector()
     b.hear(A, [], 0)
     assert b.view(B, 0) == View(lost=frozenset({A}), deaf=frozenset({A})), "it may just have started"
     for now in (1, 2):
@@ -45,7 +45,7 @@ def test_a_machine_that_hears_nobody_is_lost_and_soon_silent() -> None:
 
 @pytest.mark.parametrize(("last_word_of_c", "is_cut_off"), [(100.5, True), (50, False)])
 def test_a_machine_is_cut_off_if_all_others_fall_silent_at_once(last_word_of_c: float, is_cut_off: bool) -> None:
-    a = Hearsay()
+    a = FailureDetector()
     a.hear(B, [A], 100)
     a.hear(C, [A], last_word_of_c)
     view = a.view(A, 101 + LATER)
@@ -53,14 +53,14 @@ def test_a_machine_is_cut_off_if_all_others_fall_silent_at_once(last_word_of_c: 
 
 
 def test_a_machine_that_left_or_never_spoke_is_not_silent() -> None:
-    a = Hearsay()
+    a = FailureDetector()
     a.slept(0)
     a.leave(B)
     assert a.view(A, LATER, [B, C]) == View(lost=frozenset({B, C})), "their pods may answer all the same"
 
 
 def test_a_leaving_machine_is_lost_at_once_and_a_paused_one_loses_no_others() -> None:
-    a = Hearsay()
+    a = FailureDetector()
     a.hear(B, [A], 0)
     a.hear(C, [A], 0)
     a.leave(C)
@@ -70,7 +70,7 @@ def test_a_leaving_machine_is_lost_at_once_and_a_paused_one_loses_no_others() ->
 
 
 def test_a_machine_that_was_never_heard_is_lost_once_it_had_time_to_speak() -> None:
-    a = Hearsay()
+    a = FailureDetector()
     assert a.view(A, LATER, [A, B]).lost == frozenset(), "a does not listen yet"
     a.slept(0)
     assert a.view(A, SILENCE_S, [A, B]).lost == frozenset()

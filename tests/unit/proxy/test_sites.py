@@ -8,12 +8,16 @@ from google.protobuf import text_format
 from protos.k8s.core_v1_pb2 import Service
 from protos.k8s.discovery_v1_pb2 import EndpointSlice
 from proxy.balancer import Balancer
-from proxy.executors import kernel_can
+from proxy.executors import kernel_supports
 from proxy.policy import ranges
 from proxy.services import Listener
-from proxy.sites import Site, plan_here
+from proxy.sites import LocalNode, plan_local_listeners
 
-SITES = [Site("a", "north", "10.244.0.0/24"), Site("b", "south", "10.244.1.0/24"), Site("c", "south", "10.244.2.0/24")]
+SITES = [
+    LocalNode("a", "north", "10.244.0.0/24"),
+    LocalNode("b", "south", "10.244.1.0/24"),
+    LocalNode("c", "south", "10.244.2.0/24"),
+]
 
 
 def slices(*endpoints: tuple[str, str], hints: str = "") -> list[EndpointSlice]:
@@ -26,9 +30,9 @@ def slices(*endpoints: tuple[str, str], hints: str = "") -> list[EndpointSlice]:
     return [text_format.Parse(text, EndpointSlice())]
 
 
-def plan(text: str, endpoints: list[EndpointSlice], sites: list[Site] = SITES) -> Listener:
+def plan(text: str, endpoints: list[EndpointSlice], sites: list[LocalNode] = SITES) -> Listener:
     web = text_format.Parse(f'spec {{ clusterIP: "10.96.0.1" ports {{ port: 80 }} {text} }}', Service())
-    (listener,) = plan_here(web, endpoints, None, sites)
+    (listener,) = plan_local_listeners(web, endpoints, None, sites)
     return listener
 
 
@@ -62,7 +66,7 @@ def test_pods_of_each_node_get_their_own_backends(
     everywhere = {endpoint.nodeName for endpoint in endpoints[0].endpoints}
     assert reached(listener, "10.96.0.1") == everywhere  # the machine itself is on all of its nodes
     is_same = len({*expected}) == 1
-    assert kernel_can(listener, ranges.network("10.244.0.0/16")) == is_same  # it cannot tell the clients' nodes
+    assert kernel_supports(listener, ranges.network("10.244.0.0/16")) == is_same  # it cannot tell the clients' nodes
 
 
 def test_a_thousand_nodes_without_pods_cost_two_plans(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -71,6 +75,6 @@ def test_a_thousand_nodes_without_pods_cost_two_plans(monkeypatch: pytest.Monkey
     planned = []
     real = module.plan_listeners
     monkeypatch.setattr(module, "plan_listeners", lambda *args, **more: planned.append(1) or real(*args, **more))
-    hollow = [Site(f"hollow-{number}") for number in range(1000)]
+    hollow = [LocalNode(f"hollow-{number}") for number in range(1000)]
     assert reached(plan(LOCAL, slices(("a", "")), [SITES[0], *hollow]), "10.244.0.9") == {"a"}
     assert len(planned) == 2

@@ -61,14 +61,14 @@ def test_simple_tokens_live_while_they_are_used() -> None:
     token = tokens.register("ann", "x" * 16, 7)
     assert token == "x" * 16 + ".7"
     now = 9.0
-    assert tokens.recognise(token, 3) == Identity("ann", 3)
+    assert tokens.authenticate_token(token, 3) == Identity("ann", 3)
     now = 18.0
-    assert tokens.recognise(token, 3) is not None
+    assert tokens.authenticate_token(token, 3) is not None
     now = 28.0
-    assert tokens.recognise(token, 3) is None
+    assert tokens.authenticate_token(token, 3) is None
     other = tokens.register("ben", "y" * 16, 8)
     tokens.forget_user("ben")
-    assert tokens.recognise(other, 3) is None
+    assert tokens.authenticate_token(other, 3) is None
 
 
 def pem(directory: Path, key: object) -> tuple[Path, Path]:
@@ -104,24 +104,24 @@ def test_a_jwt_proves_itself_until_it_expires(method: str, key: object, tmp_path
     token = tokens.issue("ann", 5)
     assert token is not None
     verifier = jwt.JWTTokens(jwt.read_signer(method, public, None), lambda: now)
-    assert verifier.recognise(token, 9) == Identity("ann", 5)
+    assert verifier.authenticate_token(token, 9) == Identity("ann", 5)
     with pytest.raises(CannotSign):
         verifier.issue("ann", 5)
     head, claims, signature = token.split(".")
     forged = base64url_encode(b'{"username":"root","revision":5,"exp":9999999999}').decode()
     for bad in (f"{head}.{forged}.{signature}", f"{head}.{claims}.", f"{head}.{claims}", "", "a.b.c", "\xff.b.c"):
-        assert verifier.recognise(bad, 9) is None
+        assert verifier.authenticate_token(bad, 9) is None
     none = base64url_encode(b'{"alg":"none","typ":"JWT"}').decode()
-    assert verifier.recognise(f"{none}.{claims}.", 9) is None
+    assert verifier.authenticate_token(f"{none}.{claims}.", 9) is None
     now = 1061.0
-    assert verifier.recognise(token, 9) is None
+    assert verifier.authenticate_token(token, 9) is None
 
 
 @pytest.mark.parametrize("secret", [b"s" * 32, b"-----BEGIN PRIVATE KEY-----\nAAAA\n-----END PRIVATE KEY-----\n"])
 def test_a_jwt_of_a_shared_secret(secret: bytes, tmp_path: Path) -> None:
     (tmp_path / "secret").write_bytes(secret)
     tokens = jwt.JWTTokens(jwt.read_signer("HS256", None, tmp_path / "secret"), lambda: 0.0)
-    assert tokens.recognise(tokens.issue("ann", 1) or "", 1) == Identity("ann", 1)
+    assert tokens.authenticate_token(tokens.issue("ann", 1) or "", 1) == Identity("ann", 1)
 
 
 def test_signing_options_that_cannot_work_are_named(tmp_path: Path) -> None:

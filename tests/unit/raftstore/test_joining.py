@@ -13,7 +13,7 @@ from protos.knarr import raft_pb2 as pb
 from protos.knarr import raft_pb2_grpc as rpc
 from raftstore.config import Config
 from raftstore.errors import JoinRefused
-from raftstore.joining import find_origin
+from raftstore.joining import find_identity
 from raftstore.wal.wal import Identity
 
 URL = "http://127.0.0.1:1"
@@ -58,7 +58,7 @@ def joining(other: Other, tmp_path: Path) -> Config:
 
 async def test_a_member_that_was_added_finds_itself(other: Other, joining: Config, tmp_path: Path) -> None:
     other.members = [Member(ID=5, peerURLs=[URL])]
-    assert await find_origin(joining, tmp_path) == Identity(7, 5)
+    assert await find_identity(joining, tmp_path) == Identity(7, 5)
 
 
 async def test_a_member_that_has_not_heard_of_it_yet_does_not_keep_a_new_one_out(
@@ -69,7 +69,7 @@ async def test_a_member_that_has_not_heard_of_it_yet_does_not_keep_a_new_one_out
     other.members = [*behind.members, Member(ID=5, peerURLs=[URL])]
     other.waits_for = behind
     joining = replace(joining, initial_cluster=f"{joining.initial_cluster},behind={await serve_raft(behind)}")
-    assert await find_origin(joining, tmp_path) == Identity(7, 5)
+    assert await find_identity(joining, tmp_path) == Identity(7, 5)
 
 
 async def test_a_first_member_that_lost_its_directory_is_refused_by_a_member_that_knows_it(
@@ -83,13 +83,13 @@ async def test_a_first_member_that_lost_its_directory_is_refused_by_a_member_tha
     other.members = [Member(ID=config.member_id("late"), clientURLs=["http://127.0.0.1:2"])]
     other.waits_for = behind
     with pytest.raises(JoinRefused, match="already been bootstrapped"):
-        await find_origin(config, tmp_path)
+        await find_identity(config, tmp_path)
 
 
 async def test_a_member_cut_off_at_its_first_start_finds_itself(other: Other, joining: Config, tmp_path: Path) -> None:
     other.members = [Member(ID=5, peerURLs=[URL])]
     (tmp_path / "0000000000000001-0000000000000001.tmp").touch()
-    assert await find_origin(joining, tmp_path) == Identity(7, 5)
+    assert await find_identity(joining, tmp_path) == Identity(7, 5)
 
 
 async def test_a_member_that_ran_and_lost_its_directory_does_not_join_as_the_same(
@@ -98,4 +98,4 @@ async def test_a_member_that_ran_and_lost_its_directory_does_not_join_as_the_sam
     """It may have acknowledged what nobody else but a stopped member has."""
     other.members = [Member(ID=5, name="late", peerURLs=[URL], clientURLs=["http://127.0.0.1:2"])]
     with pytest.raises(JoinRefused, match="member 5 has already been bootstrapped"):
-        await find_origin(joining, tmp_path)
+        await find_identity(joining, tmp_path)

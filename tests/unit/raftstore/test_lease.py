@@ -19,7 +19,7 @@ from raftstore.limits import LEASE_REVOCATIONS_MAX
 from raftstore.member import open_member
 from raftstore.mvcc.backend import Backend
 from raftstore.mvcc.store import Store
-from raftstore.server.forward import answer
+from raftstore.server.forward import serve_forwarded
 
 
 @pytest.fixture
@@ -93,11 +93,11 @@ def test_a_lease_ends_at_its_ttl_and_is_reported_once() -> None:
     clock = Deadlines()
     clock.renew(1, 10, now=0)
     clock.renew(2, 5, now=0)
-    assert clock.next_end() == 5
+    assert clock.next_expiry() == 5
     assert clock.expired(now=4.9) == []
     assert clock.expired(now=5) == [2]
     assert clock.expired(now=5) == []
-    assert clock.next_end() == 10
+    assert clock.next_expiry() == 10
 
 
 def test_renewing_restarts_the_full_ttl() -> None:
@@ -113,7 +113,7 @@ def test_a_forgotten_lease_does_not_expire() -> None:
     clock = Deadlines()
     clock.renew(1, 10, now=0)
     clock.forget(1)
-    assert clock.next_end() is None
+    assert clock.next_expiry() is None
     assert clock.expired(now=20) == []
     with pytest.raises(LeaseNotFound):
         clock.remaining_s(1, now=0)
@@ -137,7 +137,7 @@ def test_leases_are_listed_by_their_end() -> None:
     clock = Deadlines()
     for id, ttl_s in ((1, 30), (2, 10), (3, 20)):
         clock.renew(id, ttl_s, now=0)
-    assert clock.by_end() == [2, 3, 1]
+    assert clock.by_expiry() == [2, 3, 1]
 
 
 def test_many_renewals_do_not_pile_up() -> None:
@@ -230,7 +230,9 @@ async def test_a_renewal_counts_for_a_new_leader_too(tmp_path: Path) -> None:
         left = LeaseCheckpoint(ID=1, remaining_TTL=5)
         await member.propose(Kind.LEASE_CHECKPOINT, rpc_pb2.LeaseCheckpointRequest(checkpoints=[left]))
         assert member.lessor.get(1).remaining_s == 5
-        renewed = await answer(member, "LeaseKeepAlive", rpc_pb2.LeaseKeepAliveRequest(ID=1).SerializeToString())
+        renewed = await serve_forwarded(
+            member, "LeaseKeepAlive", rpc_pb2.LeaseKeepAliveRequest(ID=1).SerializeToString()
+        )
         assert rpc_pb2.LeaseKeepAliveResponse.FromString(renewed).TTL == 1000
         assert member.lessor.get(1).remaining_s == 0
 
@@ -242,7 +244,7 @@ async def test_a_renewal_counts_though_a_checkpoint_is_on_its_way(tmp_path: Path
         checkpoint = asyncio.create_task(member.leases.checkpoint())
         await asyncio.sleep(0)  # it is proposed
         assert member.lessor.get(1).remaining_s == 0
-        await answer(member, "LeaseKeepAlive", rpc_pb2.LeaseKeepAliveRequest(ID=1).SerializeToString())
+        await serve_forwarded(member, "LeaseKeepAlive", rpc_pb2.LeaseKeepAliveRequest(ID=1).SerializeToString())
         await checkpoint
         assert member.lessor.get(1).remaining_s == 0
 

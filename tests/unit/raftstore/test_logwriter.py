@@ -43,7 +43,7 @@ class Log:
 
 @pytest.fixture
 async def writer(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[tuple[LogWriter, Log]]:
-    monkeypatch.setattr(logwriter, "QUICK_S", 1e9)  # whatever this machine's disk does meanwhile
+    monkeypatch.setattr(logwriter, "FAST_DISK_S", 1e9)  # whatever this machine's disk does meanwhile
     log = Log()
     with ThreadPoolExecutor(1) as thread:
         yield LogWriter(log, thread), log  # type: ignore[arg-type]
@@ -77,7 +77,7 @@ async def test_a_write_that_is_large_or_needs_a_new_file_goes_to_the_thread(writ
 async def test_a_lone_member_writes_more_at_once(writer: tuple[LogWriter, Log]) -> None:
     writer[0].alone = True
     assert await _is_on_loop(*writer, None, _entries(logwriter.SMALL_ENTRIES + 1, logwriter.SMALL_BYTES))
-    assert not await _is_on_loop(*writer, None, _entries(1, logwriter.LONE_BYTES + 1))
+    assert not await _is_on_loop(*writer, None, _entries(1, logwriter.SINGLE_MEMBER_BYTES + 1))
 
 
 async def test_two_never_write_at_a_time(writer: tuple[LogWriter, Log]) -> None:
@@ -109,7 +109,7 @@ async def test_a_stalled_disk_is_left_to_the_thread(
 ) -> None:
     write, log = writer
     now = [0.0]
-    monkeypatch.setattr(logwriter, "QUICK_S", 0.001)
+    monkeypatch.setattr(logwriter, "FAST_DISK_S", 0.001)
     monkeypatch.setattr(logwriter, "monotonic", lambda: now[0])
     log.work = lambda: now.__setitem__(0, now[0] + log.takes_s)
     for log.takes_s, count, at_last in [(0.0003, 200, True), (0.04, 1, True), (1.0, 1, True), (0.0003, 1, False)]:

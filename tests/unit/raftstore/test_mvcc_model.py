@@ -109,7 +109,7 @@ class StoreMachine(RuleBasedStateMachine):
     @rule(back=st.integers(0, 8), quiet=st.booleans())
     def history_is_what_happened(self, back: int, quiet: bool) -> None:
         start = max(self.revision - back, self.compacted, 1)
-        self.patch.setattr(mvcc, "_QUIET_KEYS", 8192 if quiet else 0)
+        self.patch.setattr(mvcc, "_INDEX_SCAN_KEYS_MAX", 8192 if quiet else 0)
         seen = dict(self.store.history(start, b"", None))
         kept = {rev for rev in self.changes if rev > max(start - 1, self.compacted)}
         assert kept <= set(seen)

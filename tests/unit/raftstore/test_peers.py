@@ -13,7 +13,7 @@ from protos.knarr import raft_pb2_grpc as rpc
 from protos.knarr.raft_pb2 import Identity
 from raftstore import peers
 from raftstore.config import Config
-from raftstore.peers import Link, Surroundings
+from raftstore.peers import Link, LinkContext
 from raftstore.raft.message import MsgSnap
 from raftstore.raft.types import ConfState, Snapshot
 from raftstore.server.peer import _receive
@@ -32,7 +32,7 @@ async def test_a_member_that_calls_is_called_back_without_delay(
     monkeypatch.setattr(Link, "_note_lost", lambda link: paused.set())
     port = free_port()
     url = f"http://127.0.0.1:{port}"
-    around = Surroundings(
+    around = LinkContext(
         Config(tmp_path),
         Identity(),
         lambda id: None,
@@ -74,7 +74,7 @@ async def connect(receiver: Any, tmp_path: Path) -> AsyncIterator[Callable[..., 
     links = []
 
     def connect(copy: Callable[[IO[bytes]], Awaitable[None]], arrivals: list[bool]) -> Link:
-        around = Surroundings(
+        around = LinkContext(
             Config(tmp_path),
             Identity(),
             lambda id: None,
@@ -158,7 +158,7 @@ async def test_a_member_that_refuses_a_snapshot_half_way_gets_none(receiver: Any
 async def test_a_member_that_takes_nothing_of_a_snapshot_is_given_up(
     receiver: Any, connect: Callable[..., Link], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(peers, "PEER_SNAPSHOT_SILENCE_S", 0.1)
+    monkeypatch.setattr(peers, "PEER_SNAPSHOT_TIMEOUT_S", 0.1)
 
     async def copy(file: IO[bytes]) -> None:
         file.truncate(BYTES)

@@ -63,12 +63,12 @@ def test_without_a_leader_it_waits(core: Core, proposals: Proposals) -> None:
     core.leader = 0
     outcome = enter(proposals)
     proposals.offer()
-    proposals.began_term(2)
+    proposals.on_term_started(2)
     core.leader, core.term = 1, 2
     proposals.offer()
-    proposals.began_term(2)
+    proposals.on_term_started(2)
     assert len(core.batches) == 1 and not outcome
-    proposals.began_term(3)
+    proposals.on_term_started(3)
     assert isinstance(outcome[0], LeaderChanged)
 
 
@@ -98,14 +98,14 @@ def test_an_unsent_proposal_is_offered_again_but_not_at_once(core: Core, proposa
     data = core.batches[0][0]
     for again in (proposals.tick, proposals.note_leader):
         count = len(core.batches)
-        proposals.take_back(MsgProp(1, 2, 0, [(data, EntryKind.COMMAND)]))
+        proposals.requeue(MsgProp(1, 2, 0, [(data, EntryKind.COMMAND)]))
         proposals.offer()  # or the driver, which offers before it looks for work, would never rest
         assert len(core.batches) == count
         again()
         proposals.offer()
         assert core.batches[count:] == [[data]]
     assert proposals.take(command.id_of(data)) is not None
-    proposals.take_back(MsgProp(1, 2, 0, [(data, EntryKind.COMMAND)]))
+    proposals.requeue(MsgProp(1, 2, 0, [(data, EntryKind.COMMAND)]))
     proposals.tick()
     proposals.offer()
     assert len(core.batches) == 3

@@ -165,4 +165,4 @@ def test_no_token_outlives_a_snapshot_that_skips_what_may_have_ended_it(tmp_path
     state_machine.auth.add_user("ann", b"hash", False)
     token = tokens.register("ann", "x" * 16, 7)
     state_machine.reload()
-    assert tokens.recognise(token, state_machine.auth.revision) is None
+    assert tokens.authenticate_token(token, state_machine.auth.revision) is None

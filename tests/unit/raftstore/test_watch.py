@@ -13,7 +13,7 @@ from raftstore.member import open_member
 from raftstore.mvcc.backend import Backend
 from raftstore.mvcc.store import Store
 from raftstore.server import watch as service
-from raftstore.watch import Encoded, Watcher, WatchHub, is_empty_range
+from raftstore.watch import EncodedEvents, Watcher, WatchHub, is_empty_range
 
 
 class SlowSink:
@@ -28,7 +28,7 @@ class SlowSink:
     def full(self) -> bool:
         return self.room <= 0
 
-    def deliver(self, watcher: Watcher, events: Encoded) -> None:
+    def deliver(self, watcher: Watcher, events: EncodedEvents) -> None:
         self.room -= 1
         self.responses.append(WatchResponse.FromString(events.joined))
 

@@ -17,7 +17,7 @@ URL = re.compile(
         (?P<path>[^?#]*+)(?:\?(?P<query>[^#]*+))?(?:\#.*)?""",
     re.VERBOSE | re.ASCII,
 )
-NO_URL = re.compile(r"[\x00-\x1f\x7f]|^[^?]*%(?![0-9a-fA-F]{2})")
+INVALID_URL = re.compile(r"[\x00-\x1f\x7f]|^[^?]*%(?![0-9a-fA-F]{2})")
 ESCAPED_PATH = re.compile(r"[\w.~!$&'()*+,;=:@\[\]%/-]*", re.ASCII)
 
 
@@ -38,7 +38,7 @@ class Url:
 def url(text: str) -> Url:
     """Parse an absolute URL, or an absolute path."""
     spend(len(text) // 10)
-    parts = None if NO_URL.search(text) else URL.fullmatch(text)
+    parts = None if INVALID_URL.search(text) else URL.fullmatch(text)
     if parts is None:
         raise ValueError(f'URL parse error during conversion from string: parse "{text}": invalid URI for request')
     scheme, host, name, port, path, query = parts.groupdict("").values()

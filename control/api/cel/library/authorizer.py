@@ -22,13 +22,13 @@ class Decision:
 
 @value_class(f"{PREFIX}.Authorizer")
 @dataclass(frozen=True)
-class Question:
+class AuthorizationCheck:
     """An authorization check that an expression is building. ``ask`` runs the check for a verb.
 
     ``account`` is the namespace and name of a service account. Without one, the check applies to the request's user.
     """
 
-    ask: Callable[["Question", str], Decision]
+    ask: Callable[["AuthorizationCheck", str], Decision]
     account: tuple[str, str] | None = None
     path: str = ""
     group: str = ""
@@ -41,24 +41,24 @@ class Question:
 
 
 @value_class(f"{PREFIX}.PathCheck")
-class PathCheck(Question):
+class PathCheck(AuthorizationCheck):
     """A check of a non-resource path."""
 
 
 @value_class(f"{PREFIX}.GroupCheck")
-class GroupCheck(Question):
+class GroupCheck(AuthorizationCheck):
     """A check that has an API group, but no resource yet."""
 
 
 @value_class(f"{PREFIX}.ResourceCheck")
-class ResourceCheck(Question):
+class ResourceCheck(AuthorizationCheck):
     """A check of a resource."""
 
 
-def _define_builder(receiver: str, method: str, result: type[Question], field: str = "") -> None:
+def _define_builder(receiver: str, method: str, result: type[AuthorizationCheck], field: str = "") -> None:
     """Define a builder method that sets one field of a check."""
 
-    def step(check: Question, value: str) -> Question:
+    def step(check: AuthorizationCheck, value: str) -> AuthorizationCheck:
         if method in ("path", "resource") and not value.strip():
             raise ValueError(f"{method} must not be empty")
         fields: dict[str, Any] = {**vars(check), field or method: value}
@@ -83,7 +83,7 @@ for receiver in ("PathCheck", "ResourceCheck"):
     )
 define(
     f"{PREFIX}.Authorizer:serviceAccount(string, string) {PREFIX}.Authorizer",
-    lambda check, namespace, name: Question(check.ask, (namespace, name)),
+    lambda check, namespace, name: AuthorizationCheck(check.ask, (namespace, name)),
 )
 define(f"{PREFIX}.Decision:allowed() bool", lambda decision: decision.is_allowed)
 define(f"{PREFIX}.Decision:reason() string", lambda _: "")

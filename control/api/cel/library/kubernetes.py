@@ -18,7 +18,7 @@ from control.api.validation.formats import has_format
 
 TEXT_MAX = 1000
 """The maximum length of a quantity or version. Longer input would be slow to parse."""
-MISSPELLED = re.compile(r"^(?:[^+]*\.|[^+-]*-)?0\d+(?:[.+]|$)|^[\d.]*\b0\d+-|\.(?:[.+]|$)|^[\d.]*-\.|\+\.")
+MALFORMED_VERSION = re.compile(r"^(?:[^+]*\.|[^+-]*-)?0\d+(?:[.+]|$)|^[\d.]*\b0\d+-|\.(?:[.+]|$)|^[\d.]*-\.|\+\.")
 """A number with a leading zero, or an empty part."""
 
 
@@ -63,7 +63,7 @@ for name in ("Quantity", "Semver"):
 @defines("quantity(string) kubernetes.Quantity", cost=scan)
 def quantity_of(text: str) -> Quantity:
     """Parse a quantity."""
-    return Quantity(quantity.unlimited(_check_length(text)))
+    return Quantity(quantity.parse_uncapped(_check_length(text)))
 
 
 @defines("kubernetes.Quantity:asInteger() int")
@@ -110,7 +110,7 @@ def _semver(text: str, normalize: bool = False) -> Version:
         parts = text.removeprefix("v").split(".", 2)
         text = ".".join([*(re.sub(r"^0+(?=\d)", "", part) for part in parts), "0", "0"][:3])
     version = version_of(text)
-    if MISSPELLED.search(text):
+    if MALFORMED_VERSION.search(text):
         raise ValueError(f"the version {text!r} has an empty part, or a number with a leading zero")
     return version
 

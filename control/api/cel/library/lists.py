@@ -13,15 +13,15 @@ from control.api.cel.values import (
     TYPE_NAMES,
     Duration,
     Optional,
-    checked,
+    check_int64,
     equal_item,
     identity,
-    unsigned,
+    to_uint64,
 )
 
 SUMS: dict[str, Callable[[list[Any]], Any]] = {
-    "int": lambda items: checked(sum(items)),
-    "uint": lambda items: unsigned(sum(items)),
+    "int": lambda items: check_int64(sum(items)),
+    "uint": lambda items: to_uint64(sum(items)),
     "double": sum,
     "duration": lambda items: Duration(sum(item.nanos for item in items)),
 }

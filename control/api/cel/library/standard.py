@@ -18,10 +18,10 @@ from control.api.cel.values import (
     KeyedList,
     Optional,
     TypeValue,
-    checked,
+    check_int64,
     equal,
     equal_item,
-    unsigned,
+    to_uint64,
 )
 
 NUMBERS = ("int", "uint", "double")
@@ -56,7 +56,7 @@ def quotient(one: int, other: int) -> int:
 def _remainder(one: int, other: int) -> int:
     if not other:
         raise ValueError("modulus by zero")
-    return one - other * checked(quotient(one, other))
+    return one - other * check_int64(quotient(one, other))
 
 
 def _within(limit: Callable[[int], int], compute: Callable[[int, int], int]) -> Callable[[int, int], int]:
@@ -69,11 +69,11 @@ def _divide(one: float, other: float) -> float:
 
 
 for sign, compute in zip("+-*/%", (operator.add, operator.sub, operator.mul, quotient, _remainder), strict=True):
-    define(f"_{sign}_(int, int) int", _within(checked, compute))
-    define(f"_{sign}_(uint, uint) uint", _within(unsigned, compute))
+    define(f"_{sign}_(int, int) int", _within(check_int64, compute))
+    define(f"_{sign}_(uint, uint) uint", _within(to_uint64, compute))
     if sign in "+-*":
         define(f"_{sign}_(double, double) double", compute)
-define("-_(int) int", lambda number: checked(-number))
+define("-_(int) int", lambda number: check_int64(-number))
 define("-_(double) double", operator.neg)
 
 # -- strings, lists and maps -------------------------------------------------------------------------------------
@@ -140,7 +140,7 @@ def _truncate(number: float) -> int:
 
 @defines("uint(double) uint")
 def _truncate_unsigned(number: float) -> int:
-    return unsigned(int(number) if 0 <= number < math.inf else -1)
+    return to_uint64(int(number) if 0 <= number < math.inf else -1)
 
 
 def _from_string(name: str, accepts: Callable[[str], object], parse: Callable[[str], Any]) -> None:
@@ -173,8 +173,8 @@ def _decode(data: bytes) -> str:
         raise ValueError("invalid UTF-8 in bytes, cannot convert to string") from None
 
 
-_from_string("int", re.compile("[+-]?[0-9]++").fullmatch, lambda text: checked(int(text)))
-_from_string("uint", re.compile("[0-9]++").fullmatch, lambda text: unsigned(int(text)))
+_from_string("int", re.compile("[+-]?[0-9]++").fullmatch, lambda text: check_int64(int(text)))
+_from_string("uint", re.compile("[0-9]++").fullmatch, lambda text: to_uint64(int(text)))
 _from_string("double", DECIMAL.fullmatch, float)
 _from_string("bool", BOOLEANS.__contains__, BOOLEANS.get)
 for name in ORDERED:
@@ -182,8 +182,8 @@ for name in ORDERED:
 for name in ("int", "uint"):
     define(f"double({name}) double", float)
     define(f"string({name}) string", lambda number: str(int(number)))
-define("int(uint) int", lambda number: checked(int(number)))
-define("uint(int) uint", unsigned)
+define("int(uint) int", lambda number: check_int64(int(number)))
+define("uint(int) uint", to_uint64)
 define("string(bool) string", lambda value: str(value).lower())
 define("bytes(string) bytes", str.encode, scan)
 define("dyn(A) dyn", lambda value: value)

@@ -93,7 +93,7 @@ def _search_cost(length: int, pattern: int, *_: int) -> int:
 def _matches(text: str, pattern: str) -> bool:
     compiled = patterns.regex(pattern)
     spend(compiled.programsize * (len(text) + 1) // STEPS_PER_COST)
-    return patterns.is_found(compiled, text)
+    return patterns.has_match(compiled, text)
 
 
 @defines("string:findAll(string[, int]) list<string>", cost=_search_cost)

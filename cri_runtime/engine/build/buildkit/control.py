@@ -19,22 +19,22 @@ import grpc
 from cri_runtime.engine.build import cache
 from cri_runtime.engine.build.buildkit import options, remotes, session, support
 from cri_runtime.engine.build.buildkit.exporters import Exporters
-from cri_runtime.engine.build.buildkit.frontend import Frontend, LineFailed
-from cri_runtime.engine.build.buildkit.progress import Feed, reason_of
+from cri_runtime.engine.build.buildkit.frontend import DockerfileError, Frontend
+from cri_runtime.engine.build.buildkit.progress import Feed, error_message
 from cri_runtime.engine.engine import Engine
-from cri_runtime.engine.errors import FAILURES, BadRequest, Unsupported
+from cri_runtime.engine.errors import EXPECTED_ERRORS, BadRequest, Unsupported
 from cri_runtime.images.errors import ImageError
 from cri_runtime.images.gather import gather
 from cri_runtime.images.manifest import Platform
 from cri_runtime.linux.binfmt import architectures
-from knarr.rpc.http2 import Call, Refused
+from knarr.rpc.http2 import Aborted, Call
 from knarr.rpc.serving import new_server
 from protos.buildkit import buildkit_pb2 as bk
 from protos.knarr import images_pb2 as pb
 
 VERSION = bk.Version(package="knarr", version="v0.13.0")
 """The oldest BuildKit version that has all the calls implemented here."""
-_ERRORS = (*FAILURES, ImageError, grpc.aio.AioRpcError)
+_ERRORS = (*EXPECTED_ERRORS, ImageError, grpc.aio.AioRpcError)
 """Expected build errors, which are reported to the client."""
 _CONTROL, _GATEWAY = "moby.buildkit.v1.Control", "moby.buildkit.v1.frontend.LLBBridge"
 _GATEWAY_CAPS = (
@@ -111,7 +111,7 @@ class _Services:
                 gateway = bk.GatewayRequest(frontend=request.frontend, options=request.options, inputs=request.inputs)
                 image_id = await self._build(job, gateway)
             elif (returned := await job.returned).HasField("error"):
-                raise _refusal(call, returned.error)
+                raise _rpc_error(call, returned.error)
             else:
                 image_id = returned.result.ref.id
             if image_id in job.remotes:
@@ -128,7 +128,7 @@ class _Services:
         if request.source_policy_session and await (await session.find(request.source_policy_session)).has_policy():
             support.refuse_policies()
         job.feed.warn(*support.check_solve(request, gateway))
-        start = options.start_of(frontend_options, gateway.inputs)
+        start = options.to_build_start(frontend_options, gateway.inputs)
         cleanup = job.kept if request.exporters else self._cleanup  # without outputs, other targets may build on it
         await Exporters(self._engine, job.feed, request.exporters).prepare(start, cleanup)
         return await Frontend(
@@ -183,7 +183,7 @@ class _Services:
         session_id = dict(call.invocation_metadata()).get(session.ID_HEADER, "")
 
         async def receive() -> None:
-            await session.hold(session_id, tunnel, (message.data async for message in requests))
+            await session.serve_session(session_id, tunnel, (message.data async for message in requests))
             tunnel.close()
 
         async def send() -> None:
@@ -210,12 +210,12 @@ class _Services:
 
     async def _disk_usage(self, request: bk.DiskUsageRequest, call: Call) -> bk.DiskUsage:
         filters = _parse_filters(request.filters)
-        selection = cache.Pruning(True, time.time() - request.unused_ns / 10**9, filters["id"], filters["type"])
+        selection = cache.PruneOptions(True, time.time() - request.unused_ns / 10**9, filters["id"], filters["type"])
         return bk.DiskUsage(records=map(_record, filter(selection.selects, await cache.entries(self._engine))))
 
     async def _prune(self, request: bk.PruneRequest, call: Call) -> None:
         filters = _parse_filters(request.filters)
-        pruning = cache.Pruning(
+        pruning = cache.PruneOptions(
             request.all,
             time.time() - request.unused_ns / 10**9,
             filters["id"],
@@ -273,21 +273,21 @@ def _method(kind: Any, handler: Any, request: Any) -> Any:
         try:
             return await handler(message, call)
         except _ERRORS as err:
-            raise _refusal(call, _error(err)) from err
+            raise _rpc_error(call, _error(err)) from err
 
     return kind(guarded, request.FromString, lambda response: response.SerializeToString())
 
 
 def _error(err: Exception) -> bk.Error:
-    error = bk.Error(message=reason_of(err))
-    if isinstance(err, LineFailed):
+    error = bk.Error(message=error_message(err))
+    if isinstance(err, DockerfileError):
         info = {"filename": err.filename, "data": b64encode(err.dockerfile).decode(), "language": "Dockerfile"}
         source = {"info": info, "ranges": [{"start": {"line": err.line}, "end": {"line": err.line}}]}
         error.details.add(type_url="github.com/moby/buildkit/errdefs.Source+json", value=json.dumps(source).encode())
     return error
 
 
-def _refusal(call: Call, error: bk.Error) -> Refused:
+def _rpc_error(call: Call, error: bk.Error) -> Aborted:
     error.code = grpc.StatusCode.UNKNOWN.value[0]
     call.set_trailing_metadata([("grpc-status-details-bin", error.SerializeToString())])
-    return Refused(grpc.StatusCode.UNKNOWN, error.message)
+    return Aborted(grpc.StatusCode.UNKNOWN, error.message)

@@ -3,14 +3,14 @@
 from collections.abc import AsyncGenerator, Sequence
 from contextlib import AsyncExitStack, ExitStack, aclosing
 
-from cri_runtime.engine.build.building import spooled, temporary_tag
+from cri_runtime.engine.build.building import spool_stream, temporary_tag
 from cri_runtime.engine.build.buildkit import files
 from cri_runtime.engine.build.buildkit.progress import Feed
 from cri_runtime.engine.build.buildkit.session import Session
 from cri_runtime.engine.build.buildkit.support import TRUE, check_exporter
 from cri_runtime.engine.engine import Engine
 from cri_runtime.engine.errors import Unsupported
-from cri_runtime.engine.images.names import announce
+from cri_runtime.engine.images.names import publish_tags
 from cri_runtime.images.reference import normalize
 from protos.buildkit import buildkit_pb2 as bk
 from protos.knarr import images_pb2 as pb
@@ -56,7 +56,7 @@ class Exporters:
         """Write all outputs, and return what ``--metadata-file`` shows."""
         metadata = {}
         if self.keeps_image:
-            await announce(self._engine, image_id, self.tags)
+            await publish_tags(self._engine, image_id, self.tags)
             metadata = {"containerimage.digest": image_id, "containerimage.config.digest": image_id}
             metadata["image.name"] = ",".join(self.tags)
         for number, exporter in enumerate(self._exporters):
@@ -93,7 +93,7 @@ class Exporters:
             async with aclosing(chunks):
                 if is_directory:
                     await files.send(
-                        stream, await spooled(self._engine, opened, (chunk.data async for chunk in chunks))
+                        stream, await spool_stream(self._engine, opened, (chunk.data async for chunk in chunks))
                     )
                     return
                 async for chunk in chunks:

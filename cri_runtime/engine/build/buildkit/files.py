@@ -146,11 +146,11 @@ async def end_call(stream: Stream) -> None:
 
 def decompress(archive: IO[bytes], target: IO[bytes]) -> None:
     """Decompress an archive to ``target``. Blocks. Raises ImageError, OSError."""
-    from cri_runtime.build.archives import decompressed
+    from cri_runtime.build.archives import decompress
     from cri_runtime.images.layer import LayerReader
 
     archive.seek(0)
-    with LayerReader(decompressed(cast(BinaryIO, archive))) as reader:
+    with LayerReader(decompress(cast(BinaryIO, archive))) as reader:
         shutil.copyfileobj(reader, target)
 
 

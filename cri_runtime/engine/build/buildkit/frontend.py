@@ -18,15 +18,15 @@ from cri_runtime.build.instructions import read
 from cri_runtime.build.plan import plan_build
 from cri_runtime.engine.build import building
 from cri_runtime.engine.build.buildkit import files, session
-from cri_runtime.engine.build.buildkit.needs import EVERYTHING, Needs
+from cri_runtime.engine.build.buildkit.needs import EVERYTHING, BuildInputs
 from cri_runtime.engine.build.buildkit.options import IMAGE
-from cri_runtime.engine.build.buildkit.progress import Feed, Instructions, Step, reason_of
+from cri_runtime.engine.build.buildkit.progress import Feed, InstructionProgress, Step, error_message
 from cri_runtime.engine.engine import Engine
 from cri_runtime.engine.errors import EngineError
 from cri_runtime.images.gather import gather
 from cri_runtime.images.manifest import ImageConfig, Platform, parse_config
 from cri_runtime.images.reference import Reference, normalize
-from knarr.redaction import redacted
+from knarr.redaction import redact
 from knarr.rpc.calls import CallFailed
 from protos.buildkit import buildkit_pb2 as bk
 from protos.knarr import images_pb2 as pb
@@ -36,7 +36,7 @@ _UPLOADS = "buildkit-session"
 """The host name in the URL of an archive that the client reads from its stdin."""
 
 
-class LineFailed(EngineError):
+class DockerfileError(EngineError):
     """The build has failed at a line of the Dockerfile. Clients print the lines around it."""
 
     def __init__(self, message: str, start: pb.BuildStart, line: int) -> None:
@@ -71,19 +71,21 @@ class Frontend:
                         "context", "[internal] load build context", needs.paths, ignore
                     )
                 await self._add_secrets(needs)
-                steps = Instructions(self._feed, needs.steps)
+                steps = InstructionProgress(self._feed, needs.steps)
                 return await self._run(self._start, context, steps)
             except (BuildError, CallFailed) as err:
-                match = _AT_LINE.match(reason_of(err))
-                line, text = (int(match[1]), match[2]) if match else (0, reason_of(err))
+                match = _AT_LINE.match(error_message(err))
+                line, text = (int(match[1]), match[2]) if match else (0, error_message(err))
                 if steps is not None:
-                    text = redacted(steps.exit_text or text)
+                    text = redact(steps.exit_text or text)
                     steps.fail(line, text)
                 if line:
-                    raise LineFailed(text, self._start, line) from err
+                    raise DockerfileError(text, self._start, line) from err
                 raise
 
-    async def _run(self, start: pb.BuildStart, context: IO[bytes] | None, steps: Instructions | None = None) -> str:
+    async def _run(
+        self, start: pb.BuildStart, context: IO[bytes] | None, steps: InstructionProgress | None = None
+    ) -> str:
         result = ""
         async with aclosing(building.build(self._engine, start, building.chunks_of(context))) as messages:
             async for progress in messages:
@@ -100,7 +102,9 @@ class Frontend:
         if archive is None and not url:
             return None
         with self._feed.step("[internal] load remote build context"):
-            file = await (building.spooled(self._engine, self._open_files, archive) if archive else self._fetch(url))
+            file = await (
+                building.spool_stream(self._engine, self._open_files, archive) if archive else self._fetch(url)
+            )
             plain = building.new_spool(self._engine, self._open_files)
             if (dockerfile := building.maybe_dockerfile(file)) is not None:
                 self._start.dockerfile = dockerfile
@@ -114,7 +118,9 @@ class Frontend:
             return await building.fetch(self._engine, self._open_files, url)
         method = "/moby.upload.v1.Upload/Pull"
         with self._client.stream(method, bk.Bytes, urlpath=[parts.path], urlhost=[_UPLOADS]) as stream:
-            return await building.spooled(self._engine, self._open_files, (message.data async for message in stream))
+            return await building.spool_stream(
+                self._engine, self._open_files, (message.data async for message in stream)
+            )
 
     async def _read_dockerfile(self, context: IO[bytes] | None) -> Ignore | None:
         """Add the Dockerfile to the request. Return the rules of its own .dockerignore, if it has one."""
@@ -153,9 +159,9 @@ class Frontend:
 
     # --- images, secrets and agents
 
-    async def _plan_inputs(self) -> Needs:
+    async def _plan_inputs(self) -> BuildInputs:
         """Plan the build for each platform, and provide the images that it uses."""
-        start, needs = self._start, Needs()
+        start, needs = self._start, BuildInputs()
         dockerfile = parser.parse(start.dockerfile)
         instructions, args = read(dockerfile), dict(start.build_args)
         for text in start.platform.split(","):
@@ -225,7 +231,7 @@ class Frontend:
         tag = await self._cleanup.enter_async_context(building.temporary_tag(self._engine))
         return await self._run(pb.BuildStart(dockerfile=b"FROM scratch\nCOPY . /\n", tags=[tag]), archive)
 
-    async def _add_secrets(self, needs: Needs) -> None:
+    async def _add_secrets(self, needs: BuildInputs) -> None:
         """Add the secrets and SSH agents that the client provides. The builder reports missing required ones."""
         for name in needs.secrets:
             if (secret := await self._client.maybe_secret(name)) is not None:

@@ -22,7 +22,7 @@ _PLAIN_PATH = re.compile(r"(?!.*\*\*)[\w./*?@+=,-]+")
 
 
 @dataclass
-class Needs:
+class BuildInputs:
     """The client inputs that the steps of a build use."""
 
     paths: set[str] = field(default_factory=set)

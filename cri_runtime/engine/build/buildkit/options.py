@@ -23,7 +23,7 @@ def check_frontend(frontend: str, options: Mapping[str, str]) -> None:
         raise Unsupported(f'this engine does not support the method "{call}": omit --call and --check')
 
 
-def start_of(options: Mapping[str, str], inputs: Mapping[str, bk.Definition]) -> pb.BuildStart:
+def to_build_start(options: Mapping[str, str], inputs: Mapping[str, bk.Definition]) -> pb.BuildStart:
     """Create the request, without files and secrets. ``contexts`` are ``local:NAME``, URLs or ``docker-image://NAME``.
 
     Raises BadRequest, Unsupported.
@@ -35,8 +35,8 @@ def start_of(options: Mapping[str, str], inputs: Mapping[str, bk.Definition]) ->
         raise BadRequest(f'shm-size must be a number of bytes, not "{shm_size}"')
     return pb.BuildStart(
         dockerfile_path=options.get("filename") or "Dockerfile",
-        build_args=_below("build-arg:", options),
-        labels=_below("label:", options),
+        build_args=_with_prefix("build-arg:", options),
+        labels=_with_prefix("label:", options),
         target=options.get("target"),
         platform=options.get("platform"),
         no_cache=options.get("no-cache") == "",
@@ -45,7 +45,7 @@ def start_of(options: Mapping[str, str], inputs: Mapping[str, bk.Definition]) ->
         network=options.get("force-network-mode"),
         hosts=_items(options.get("add-hosts", "")),
         shm_bytes=int(shm_size),
-        contexts={name: _resolve_context(source, inputs) for name, source in _below("context:", options).items()},
+        contexts={name: _resolve_context(source, inputs) for name, source in _with_prefix("context:", options).items()},
     )
 
 
@@ -67,7 +67,7 @@ def _resolve_context(source: str, inputs: Mapping[str, bk.Definition]) -> str:
     return image
 
 
-def _below(prefix: str, options: Mapping[str, str]) -> dict[str, str]:
+def _with_prefix(prefix: str, options: Mapping[str, str]) -> dict[str, str]:
     return {name.removeprefix(prefix): value for name, value in options.items() if name.startswith(prefix)}
 
 

@@ -12,7 +12,7 @@ from cri_runtime.engine.build.building import Send
 from cri_runtime.engine.build.buildkit import session
 from cri_runtime.engine.build.buildkit.exporters import Exporters
 from cri_runtime.engine.build.buildkit.frontend import Frontend
-from cri_runtime.engine.build.buildkit.progress import Feed, reason_of
+from cri_runtime.engine.build.buildkit.progress import Feed, error_message
 from cri_runtime.engine.engine import Engine
 from cri_runtime.engine.errors import EngineError
 from protos.buildkit import buildkit_pb2 as bk
@@ -55,6 +55,6 @@ async def build(
             await send({"id": "moby.buildkit.trace", "aux": b64encode(status.SerializeToString()).decode()})
         await send({"id": "moby.image.id", "aux": {"ID": await solving}})
     except grpc.aio.AioRpcError as err:
-        raise EngineError(reason_of(err)) from err
+        raise EngineError(error_message(err)) from err
     finally:
         solving.cancel()

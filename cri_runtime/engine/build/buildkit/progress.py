@@ -8,7 +8,7 @@ from collections import Counter, deque
 from collections.abc import AsyncIterator, Iterator, Mapping
 from contextlib import contextmanager
 
-from knarr.redaction import redacted
+from knarr.redaction import redact
 from knarr.rpc.calls import failure_of
 from protos.buildkit import buildkit_pb2 as bk
 from protos.knarr import images_pb2 as pb
@@ -53,7 +53,7 @@ class Feed:
         try:
             yield step
         except BaseException as err:
-            step.end(reason_of(err))
+            step.end(error_message(err))
             raise
         step.end()
 
@@ -76,7 +76,7 @@ class Step:
 
     def __init__(self, feed: Feed, name: str) -> None:
         self._feed = feed
-        self.vertex = bk.Vertex(digest=f"sha256:{secrets.token_hex(32)}", name=redacted(name), started=_now())
+        self.vertex = bk.Vertex(digest=f"sha256:{secrets.token_hex(32)}", name=redact(name), started=_now())
         self._transfers: dict[str, bk.Transfer] = {}
         feed.next().vertexes.append(self.vertex)
 
@@ -107,7 +107,7 @@ class Step:
         self._feed.next().vertexes.append(self.vertex)
 
 
-class Instructions:
+class InstructionProgress:
     """Converts the builder's messages to steps. ``totals`` holds the number of steps in each stage."""
 
     def __init__(self, feed: Feed, totals: Mapping[str, int]) -> None:
@@ -155,11 +155,11 @@ class Instructions:
         return f"[{' '.join(filter(None, (platform, title, count)))}] {progress.text}"
 
 
-def reason_of(err: BaseException) -> str:
+def error_message(err: BaseException) -> str:
     """Format an error for the client."""
     if isinstance(err, asyncio.CancelledError):
         return CANCELLED
-    return redacted(failure.details if (failure := failure_of(err)) else str(err))
+    return redact(failure.details if (failure := failure_of(err)) else str(err))
 
 
 def _now() -> bk.Time:

@@ -11,8 +11,8 @@ import grpc
 
 from cri_runtime.engine.errors import BadRequest
 from cri_runtime.images.gather import gather
-from knarr.rpc.http2.caller import Caller
-from knarr.rpc.http2.channel import PATIENCE_S, SILENCE_S, Channel, Stream
+from knarr.rpc.http2.caller import ClientConnection
+from knarr.rpc.http2.channel import PING_INTERVAL_S, PING_TIMEOUT_S, Channel, Stream
 from protos.buildkit import buildkit_pb2 as bk
 from protos.knarr import images_pb2 as pb
 
@@ -29,12 +29,12 @@ _sessions: dict[str, "asyncio.Future[Session]"] = {}
 class Session(Channel):
     """A gRPC channel to one client. Calls raise AioRpcError."""
 
-    def __init__(self, caller: Caller | None) -> None:
+    def __init__(self, caller: ClientConnection | None) -> None:
         """``caller`` is None for a build without a session."""
         super().__init__("client")
         self._session_caller = caller
 
-    async def _connect(self) -> Caller:
+    async def _connect(self) -> ClientConnection:
         if self._session_caller is None or not self._session_caller.is_open:
             raise ConnectionError("the client has no session")
         return self._session_caller
@@ -141,9 +141,9 @@ async def find(session_id: str) -> Session:
     return waiting.result()
 
 
-async def hold(session_id: str, transport: Any, chunks: AsyncIterator[bytes]) -> None:
+async def serve_session(session_id: str, transport: Any, chunks: AsyncIterator[bytes]) -> None:
     """Make a session available to builds until its connection closes. ``chunks`` is the data from the client."""
-    caller = Caller(SILENCE_S, PATIENCE_S)
+    caller = ClientConnection(PING_INTERVAL_S, PING_TIMEOUT_S)
     waiting = _sessions.setdefault(session_id, asyncio.get_running_loop().create_future())
     if waiting.done():
         raise BadRequest(f"session {session_id} already exists")

@@ -6,7 +6,7 @@ import re
 
 import pytest
 
-from control.api.cel.budget import Budget, Failed, TooCostly
+from control.api.cel.budget import Budget, CostLimitExceeded, ExpressionError
 from control.api.cel.checker import check
 from control.api.cel.library import OVERLOADS
 from control.api.cel.program import evaluate
@@ -141,14 +141,14 @@ def test_a_true_expression_has_the_type_bool_and_is_true(text: str) -> None:
 @pytest.mark.parametrize(("text", "message"), NO_VALUE.items())
 def test_an_expression_without_a_value_says_why(text: str, message: str) -> None:
     check(text, {})
-    with pytest.raises(Failed) as caught:
+    with pytest.raises(ExpressionError) as caught:
         evaluate(text, {})
     assert str(caught.value) == message
 
 
 @pytest.mark.parametrize(("text", "message"), WRONG_TYPES.items())
 def test_the_checker_names_the_place_of_an_error(text: str, message: str) -> None:
-    with pytest.raises(Failed) as caught:
+    with pytest.raises(ExpressionError) as caught:
         check(text, {})
     assert str(caught.value).startswith(f"ERROR: <input>:{message}")
 
@@ -180,7 +180,7 @@ def doubled(start: str, step: str, times: int) -> str:
     ids=lambda text: text[-60:],
 )
 def test_an_expensive_expression_is_stopped(text: str) -> None:
-    with pytest.raises(TooCostly):
+    with pytest.raises(CostLimitExceeded):
         evaluate(text, {"numbers": [*range(1000)], "text": "a" * 1_000_000})
 
 
@@ -188,7 +188,7 @@ def test_expressions_share_a_budget() -> None:
     budget, variables = Budget(), {"text": "a" * 4_000_000}
     for _ in range(24):
         evaluate("text.contains('b')", variables, budget)
-    with pytest.raises(TooCostly, match="running out of cost budget"):
+    with pytest.raises(CostLimitExceeded, match="running out of cost budget"):
         evaluate("text.contains('b')", variables, budget)
 
 
@@ -203,7 +203,7 @@ def test_expressions_share_a_budget() -> None:
     ids=["brackets", "operators", "length", "types"],
 )
 def test_an_expression_that_is_too_large_is_refused(text: str) -> None:
-    with pytest.raises(Failed, match="limit"):
+    with pytest.raises(ExpressionError, match="limit"):
         check(text, {})
 
 
@@ -236,7 +236,7 @@ def test_any_expression_has_a_value_or_fails_cleanly() -> None:
     chance = random.Random(0)
     for text in (any_expression(chance, 2) for _ in range(5000)):
         for examine in (check, evaluate):
-            with contextlib.suppress(Failed):
+            with contextlib.suppress(ExpressionError):
                 examine(text, {})
 
 

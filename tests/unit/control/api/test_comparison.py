@@ -57,7 +57,7 @@ def test_messages_compare_like_their_json(seed: int) -> None:
             mutate(new, rng)
             try:
                 expected = compare(type_, to_json(old), to_json(new))
-            except structure.BadItem:  # JSON omits an empty key
+            except structure.ItemKeyError:  # JSON omits an empty key
                 continue
             assert compare(type_, old, new) == expected, kind.kind
             old, compared = new, compared + bool(expected.changed)

@@ -20,7 +20,7 @@ from control.api.meta import find_condition
 from control.api.patterns import regex
 from control.api.validation import validate
 from control.api.validation.custom import check
-from control.api.validation.faults import Faults
+from control.api.validation.faults import FieldErrors
 from control.api.validation.formats import has_format
 
 OBJECT = {"type": "object"}
@@ -80,7 +80,7 @@ def definition(plural: str = "crontabs", kind: str = "CronTab", **more: Any) -> 
 
 
 def faults_of(spec: Any, schema: dict[str, Any] = SCHEMA) -> list[str]:
-    faults = Faults()
+    faults = FieldErrors()
     check({"spec": {"cronSpec": "1", **spec}}, schema, "", faults)
     return [f"{cause.field}: {cause.message}" for cause in faults.causes]
 
@@ -133,7 +133,7 @@ def test_a_schema_refuses_in_the_words_of_kubernetes(spec: Any, field: str, mess
 
 
 def test_a_missing_field_is_named() -> None:
-    faults = Faults()
+    faults = FieldErrors()
     check({"spec": {}}, SCHEMA, "", faults)
     assert [(cause.field, cause.message) for cause in faults.causes] == [("spec.cronSpec", "Required value")]
 

@@ -36,7 +36,7 @@ def memory(request: str = "", limit: str = "") -> dict[str, Any]:
 def test_containers_get_default_resources_for_those_they_omit() -> None:
     defaults = limit_range(default={"memory": "512Mi"}, defaultRequest={"memory": "256Mi"})
     web = pod({}, memory(limit="1Gi"), memory(request="128Mi"))
-    limits.fill_in(web, [defaults])
+    limits.apply_defaults(web, [defaults])
     stated = [(c.resources.requests["memory"].string, c.resources.limits["memory"].string) for c in web.spec.containers]
     assert stated == [("256Mi", "512Mi"), ("1Gi", "1Gi"), ("128Mi", "512Mi")]
 
@@ -70,12 +70,12 @@ def test_a_range_of_bounds_alone_has_defaults() -> None:
     ],
 )
 def test_containers_out_of_bounds_are_reported(item: Any, resources: Any, expected: list[str]) -> None:
-    assert limits.refusals(pod(resources), [limit_range(**item)]) == expected
+    assert limits.violations(pod(resources), [limit_range(**item)]) == expected
 
 
 def test_pods_and_claims_have_bounds_too() -> None:
     whole = limit_range(type="Pod", max={"memory": "1Gi"})
-    assert limits.refusals(pod(memory(limit="600Mi"), memory(limit="600Mi")), [whole]) == [
+    assert limits.violations(pod(memory(limit="600Mi"), memory(limit="600Mi")), [whole]) == [
         "maximum memory usage per Pod is 1Gi, but limit is 1200Mi"
     ]
     storage = limit_range(type="PersistentVolumeClaim", max={"storage": "2Gi"}, min={"storage": "1Gi"})
@@ -83,8 +83,8 @@ def test_pods_and_claims_have_bounds_too() -> None:
     def claim(size: str) -> Any:
         return object_of("PersistentVolumeClaim", spec={"resources": {"requests": {"storage": size}}})
 
-    assert limits.refusals(claim("2Gi"), [storage]) == []
-    assert limits.refusals(claim("5Gi"), [storage]) == [
+    assert limits.violations(claim("2Gi"), [storage]) == []
+    assert limits.violations(claim("5Gi"), [storage]) == [
         "maximum storage usage per PersistentVolumeClaim is 2Gi, but request is 5Gi"
     ]
 
@@ -103,13 +103,13 @@ CPU = {"requests": {"cpu": "400m"}, "limits": {"cpu": "800m"}}
 def test_a_quota_is_used_up_to_its_end() -> None:
     demo = quota({"requests.cpu": "1", "limits.cpu": "2", "pods": "9"})
     others = [pod(CPU, name="a"), pod(CPU, name="b")]
-    assert quotas.refusal(demo, pod({"requests": {"cpu": "200m"}, "limits": {"cpu": "400m"}}), usage(*others)) == ""
-    assert quotas.refusal(demo, pod(CPU), usage(*others)) == (
+    assert quotas.violation(demo, pod({"requests": {"cpu": "200m"}, "limits": {"cpu": "400m"}}), usage(*others)) == ""
+    assert quotas.violation(demo, pod(CPU), usage(*others)) == (
         "exceeded quota: demo, requested: limits.cpu=800m,requests.cpu=400m, "
         "used: limits.cpu=1600m,requests.cpu=800m, limited: limits.cpu=2,requests.cpu=1"
     )
     others[0].status.phase = "Succeeded"
-    assert quotas.refusal(demo, pod(CPU), usage(*others)) == ""
+    assert quotas.violation(demo, pod(CPU), usage(*others)) == ""
     status = quotas.status_of(demo, quotas.used(demo, usage(*others)))
     assert {name: value.string for name, value in status.used.items()} == {
         "requests.cpu": "400m", "limits.cpu": "800m", "pods": "1",
@@ -118,7 +118,7 @@ def test_a_quota_is_used_up_to_its_end() -> None:
 
 def test_a_resource_that_a_quota_measures_must_be_stated() -> None:
     demo = quota({"limits.memory": "1Gi", "requests.cpu": "1"})
-    assert quotas.refusal(demo, pod({}, memory("1Mi", "1Mi")), []) == (
+    assert quotas.violation(demo, pod({}, memory("1Mi", "1Mi")), []) == (
         "failed quota: demo: must specify limits.memory for: c0; requests.cpu for: c0,c1"
     )
 
@@ -126,12 +126,12 @@ def test_a_resource_that_a_quota_measures_must_be_stated() -> None:
 def test_objects_are_counted() -> None:
     demo = quota({"services": "2", "services.loadbalancers": "1", "count/configmaps": "1"})
     balancer = object_of("Service", spec={"type": "LoadBalancer", "ports": [{"port": 80}]})
-    assert quotas.refusal(demo, object_of("Service", spec={"ports": [{"port": 80}]}), usage(balancer)) == ""
-    assert "services.loadbalancers=1" in quotas.refusal(demo, balancer, usage(balancer))
-    assert "count/configmaps=1" in quotas.refusal(
+    assert quotas.violation(demo, object_of("Service", spec={"ports": [{"port": 80}]}), usage(balancer)) == ""
+    assert "services.loadbalancers=1" in quotas.violation(demo, balancer, usage(balancer))
+    assert "count/configmaps=1" in quotas.violation(
         demo, object_of("ConfigMap"), quotas.usage_by_count(by_name("configmaps"), 1)
     )
-    assert quotas.refusal(demo, object_of("Secret"), quotas.usage_by_count(by_name("secrets"), 1)) == ""
+    assert quotas.violation(demo, object_of("Secret"), quotas.usage_by_count(by_name("secrets"), 1)) == ""
 
 
 def near(**term: Any) -> dict[str, Any]:
@@ -158,7 +158,7 @@ def near(**term: Any) -> dict[str, Any]:
 )
 def test_a_scope_counts_only_its_pods(scope: Any, inside: Any, outside: Any) -> None:
     none = quota({"pods": "0"}, **scope)
-    assert quotas.refusal(none, inside, []) and not quotas.refusal(none, outside, [])
+    assert quotas.violation(none, inside, []) and not quotas.violation(none, outside, [])
     assert quotas.used(none, usage(inside, outside)) == {"pods": 1}
 
 
@@ -168,8 +168,8 @@ def test_a_scope_of_claims_counts_only_claims_of_its_class() -> None:
     slow, fast = (
         object_of("PersistentVolumeClaim", spec={"volumeAttributesClassName": name}) for name in ("slow", "fast")
     )
-    assert quotas.refusal(none, slow, []) and not quotas.refusal(none, fast, [])
-    assert not quotas.refusal(none, pod({}), [])
+    assert quotas.violation(none, slow, []) and not quotas.violation(none, fast, [])
+    assert not quotas.violation(none, pod({}), [])
 
 
 def test_a_quota_limits_the_devices_of_a_class() -> None:
@@ -181,8 +181,8 @@ def test_a_quota_limits_the_devices_of_a_class() -> None:
     quota = object_of("ResourceQuota", spec={"hard": {entry: "4"}})
     alternatives = [{"name": name, "deviceClassName": "gpu", "count": count} for name, count in (("a", 2), ("b", 1))]
     three = claim({"name": "x", "exactly": {"deviceClassName": "gpu"}}, {"name": "y", "firstAvailable": alternatives})
-    assert quotas.concerns(quota, by_name("resourceclaims"))
-    assert quotas.refusal(quota, three, []) == ""
-    assert f"requested: {entry}=3, used: {entry}=3" in quotas.refusal(quota, three, quotas.usage_of(three))
+    assert quotas.applies_to(quota, by_name("resourceclaims"))
+    assert quotas.violation(quota, three, []) == ""
+    assert f"requested: {entry}=3, used: {entry}=3" in quotas.violation(quota, three, quotas.usage_of(three))
     every = claim({"name": "x", "exactly": {"deviceClassName": "gpu", "allocationMode": "All"}})
-    assert f"requested: {entry}=32" in quotas.refusal(quota, every, [])
+    assert f"requested: {entry}=32" in quotas.violation(quota, every, [])

@@ -66,11 +66,13 @@ def test_a_resize_changes_amounts_but_removes_none() -> None:
 
 def test_quotas_and_limit_ranges_count_the_pods_own_resources() -> None:
     quota = make("ResourceQuota", {"hard": {"limits.cpu": "1"}})
-    assert "must specify limits.cpu" in quotas.refusal(quota, pod(), [])
-    assert quotas.refusal(quota, pod({"limits": {"cpu": "1"}}), []) == ""
-    assert "requested: limits.cpu=2" in quotas.refusal(quota, pod({"limits": {"cpu": "2"}}), [])
+    assert "must specify limits.cpu" in quotas.violation(quota, pod(), [])
+    assert quotas.violation(quota, pod({"limits": {"cpu": "1"}}), []) == ""
+    assert "requested: limits.cpu=2" in quotas.violation(quota, pod({"limits": {"cpu": "2"}}), [])
     ranges = [make("LimitRange", {"limits": [{"type": "Pod", "max": {"cpu": "1"}}]})]
-    assert limits.refusals(pod({"limits": {"cpu": "2"}}), ranges) == ["maximum cpu usage per Pod is 1, but limit is 2"]
+    assert limits.violations(pod({"limits": {"cpu": "2"}}), ranges) == [
+        "maximum cpu usage per Pod is 1, but limit is 2"
+    ]
 
 
 def test_scoring_uses_the_pods_own_requests() -> None:

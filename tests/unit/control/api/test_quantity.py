@@ -44,7 +44,7 @@ def test_an_invalid_quantity_is_refused(text: str) -> None:
 def test_values_are_exact_and_bounded() -> None:
     assert quantity.parse("0.1") == Fraction(1, 10)
     assert quantity.milli("0.0001") == 1 and quantity.milli("1.5") == 1500
-    assert quantity.whole("1Ki") == 1024 and quantity.whole("0.5") == 1
+    assert quantity.ceil_value("1Ki") == 1024 and quantity.ceil_value("0.5") == 1
     assert quantity.parse("1e999999999") == 2**63 - 1 and quantity.parse("100E") == 2**63 - 1
 
 

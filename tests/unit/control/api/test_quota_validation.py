@@ -7,7 +7,7 @@ import pytest
 
 from control.api.codec import from_json
 from control.api.validation import validate_update
-from control.api.validation.faults import Faults
+from control.api.validation.faults import FieldErrors
 from control.api.validation.quotas import validate_limit_range, validate_quota, validate_quota_update
 
 
@@ -30,7 +30,7 @@ def limits(type_: str = "Container", *more: dict[str, Any], **item: Any) -> Any:
 
 
 def fault_texts(rule: Callable[..., None], *objects: Any) -> list[str]:
-    faults = Faults()
+    faults = FieldErrors()
     rule(*objects, faults)
     return [f"{cause.field}: {cause.message}" for cause in faults.causes]
 

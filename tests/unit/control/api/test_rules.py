@@ -7,10 +7,10 @@ import pytest
 from control.api.cel.rules import check_rules
 from control.api.codec import from_json
 from control.api.custom.definitions import RULES, kind_of
-from control.api.custom.status import UNREAD, tell_unread_rules, warnings_of
+from control.api.custom.status import RULES_CONDITION, report_unevaluated_rules, warnings_of
 from control.api.defaults import set_defaults
 from control.api.validation import validate, validate_update
-from control.api.validation.faults import Faults
+from control.api.validation.faults import FieldErrors
 from control.api.warnings import warnings_of as warnings_of_object
 
 INTEGER, STRING = {"type": "integer"}, {"type": "string"}
@@ -58,7 +58,7 @@ def definition(spec: dict[str, Any]) -> Any:
 
 
 def broken(spec: dict[str, Any], new: Any, old: Any = None) -> list[str]:
-    faults = Faults()
+    faults = FieldErrors()
     check_rules({"spec": new}, old and {"spec": old}, fields(spec=spec), faults)
     return [f"{cause.field}: {cause.message}" for cause in faults.causes]
 
@@ -155,10 +155,10 @@ def test_a_definition_with_a_bad_rule_is_refused(spec: dict[str, Any], field: st
 def test_a_stored_definition_with_a_bad_rule_stays_usable() -> None:
     spec = fields(a=ruled(INTEGER, "nobody(self)"), b=ruled(INTEGER, "self > 0"))
     stored = definition(spec)
-    stored.status.conditions.add(type=UNREAD, status="False", message="all rules")
+    stored.status.conditions.add(type=RULES_CONDITION, status="False", message="all rules")
     assert validate(stored) and validate_update(stored, stored) == []
     assert broken(spec, {"a": 0, "b": 0}) == ["spec.b: Invalid value: 0: failed rule: self > 0"]
-    tell_unread_rules(stored)
+    report_unevaluated_rules(stored)
     (warning,) = warnings_of(stored)
     assert warning.endswith("does not evaluate: v1.properties[spec].properties[a]: nobody(self)")
 

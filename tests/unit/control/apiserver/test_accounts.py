@@ -19,7 +19,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID
 
 from control.api import nodecertificates, renewaltokens, revocations
 from control.api.kinds import by_name
-from control.apiserver.main import Options, apiserver, reachable
+from control.apiserver.main import Options, advertised_address, apiserver
 from control.client import Client, errors
 from knarr import jwt
 from protos.k8s import core_v1_pb2 as core
@@ -111,7 +111,7 @@ async def test_only_a_silent_worker_authenticates_with_an_expired_certificate(
     signing: Any, admin: Client, authority: Any
 ) -> None:
     def token(user: str = "system:node:w", usage: Any = ExtendedKeyUsageOID.CLIENT_AUTH, **other: Any) -> str:
-        key, end = nodecertificates.make_key(), datetime.now(UTC) - timedelta(days=9)
+        key, end = nodecertificates.generate_key(), datetime.now(UTC) - timedelta(days=9)
         certificate = (
             x509.CertificateBuilder().issuer_name(authority._certificate.subject)
             .subject_name(x509.Name.from_rfc4514_string(f"CN={user},O=system:nodes"))
@@ -132,7 +132,7 @@ async def test_only_a_silent_worker_authenticates_with_an_expired_certificate(
         assert await status(token()) == 401, "the node does not exist"
         await admin.create(core.Node(metadata={"name": "w"}))
         assert await status(token()) == 200
-        stranger = nodecertificates.make_key()
+        stranger = nodecertificates.generate_key()
         for refused in (
             *(token(key=stranger), token(ca=stranger), token(now=time.time() - 3600), token(now=time.time() + 3600)),
             *(token(user="ann"), token(usage=ExtendedKeyUsageOID.SERVER_AUTH), f"{renewaltokens.PREFIX}00.x"),
@@ -237,7 +237,7 @@ async def test_every_namespace_is_given_an_account_and_the_ca(signing: Any, admi
     ],
 )
 def test_pods_are_led_to_an_address_that_they_can_reach(listen: str, expected: tuple[str, int] | None) -> None:
-    assert reachable(listen) == expected
+    assert advertised_address(listen) == expected
 
 
 async def test_the_service_kubernetes_leads_to_the_http_api_while_there_is_one(store: Any) -> None:

@@ -16,7 +16,7 @@ import pytest
 from aiohttp import web
 
 from control.api.codec import from_json
-from control.apiserver.rest.aggregation import identity
+from control.apiserver.rest.aggregation import identity_headers
 from control.apiserver.rest.others import api_group, sort_by_priority
 from control.apiserver.store.identity import User
 from control.client import Client, errors
@@ -218,7 +218,7 @@ async def test_a_client_that_gets_an_answer_of_a_new_api_service_finds_its_kinds
 
 def test_another_server_receives_all_that_is_known_of_a_user() -> None:
     user = User("web", ("pods",), uid="1", extra={"authentication.kubernetes.io/pod-name": ["web-0"]})
-    assert identity(user) == [
+    assert identity_headers(user) == [
         ("X-Remote-User", "web"),
         ("X-Remote-Uid", "1"),
         ("X-Remote-Group", "pods"),

@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from control.apiserver.admission.automount import MOUNT_PATH, give_account
+from control.apiserver.admission.automount import MOUNT_PATH, assign_service_account
 from protos.k8s import core_v1_pb2 as core
 
 
@@ -12,7 +12,7 @@ def given(account: dict[str, Any], **spec: Any) -> core.PodSpec:
     """The spec of a pod with two containers, the first of which mounts something of its own there if told to."""
     containers = [{"name": "a", "volumeMounts": spec.pop("mounts", [])}, {"name": "b"}]
     pod = core.Pod(spec={"containers": containers, **spec})
-    give_account(pod, core.ServiceAccount(metadata={"name": "robot"}, **account), "access")
+    assign_service_account(pod, core.ServiceAccount(metadata={"name": "robot"}, **account), "access")
     return pod.spec
 
 

@@ -150,14 +150,14 @@ async def test_a_new_policy_holds_at_the_other(addresses: list[str]) -> None:
 
 async def test_a_slow_store_ends_no_watch(store: Any, make_server: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(presence, "ROUND_S", 0.1)
-    monkeypatch.setattr(presence, "SILENCE_S", 0.5)
-    ask = presence.Presence._servers
+    monkeypatch.setattr(presence, "STORE_TIMEOUT_S", 0.5)
+    ask = presence.EndpointReconciler._servers
 
-    async def slowly(self: presence.Presence) -> list[presence.Address]:
+    async def slowly(self: presence.EndpointReconciler) -> list[presence.Address]:
         await asyncio.sleep(0.3)  # longer than a round, shorter than a silence
         return await ask(self)
 
-    monkeypatch.setattr(presence.Presence, "_servers", slowly)
+    monkeypatch.setattr(presence.EndpointReconciler, "_servers", slowly)
     server = make_server(store.url)
     await server.start()
     async with Client(server.address) as client:
@@ -174,7 +174,7 @@ async def test_a_server_without_its_store_ends_its_watches(
 ) -> None:
     """Otherwise a kubelet would wait for news at a server that gets none."""
     monkeypatch.setattr(presence, "ROUND_S", 0.2)
-    monkeypatch.setattr(presence, "SILENCE_S", 0.5)
+    monkeypatch.setattr(presence, "STORE_TIMEOUT_S", 0.5)
     server = make_server(store.url)
     await server.start()
     async with Client(server.address) as client, asyncio.timeout(60):

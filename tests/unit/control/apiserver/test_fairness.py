@@ -8,7 +8,7 @@ import pytest
 
 from control.apiserver.requests import fairqueues
 from control.apiserver.requests.fairqueues import Full, Level
-from control.apiserver.requests.flowmatching import flow_of, matches, ordered
+from control.apiserver.requests.flowmatching import flow_of, matches, sort_by_precedence
 from control.apiserver.requests.flows import built_in
 from control.apiserver.requests.request import Attributes
 from control.apiserver.store.identity import AUTHENTICATED, LOCAL, User, account_groups
@@ -16,7 +16,7 @@ from control.client import Client, errors
 from protos.k8s import core_v1_pb2 as core
 from protos.k8s import flowcontrol_v1_pb2 as flowcontrol
 
-SCHEMAS = ordered(each for each in built_in() if isinstance(each, flowcontrol.FlowSchema))
+SCHEMAS = sort_by_precedence(each for each in built_in() if isinstance(each, flowcontrol.FlowSchema))
 
 
 @pytest.mark.parametrize(

@@ -120,7 +120,7 @@ async def test_an_undo_loses_no_change_that_comes_first(client: Client) -> None:
     plan = await undo._plan(client, REF, {last})
     assert changes(plan.now, plan.wanted) == ["data.a: 2 → 1"]
     await client.patch(ConfigMap, "past", {"data": {"b": "3"}}, namespace="default")
-    await undo._carry_out(client, REF, {last}, plan)
+    await undo._execute(client, REF, {last}, plan)
     assert dict((await client.get(ConfigMap, "past", "default")).data) == {"a": "1", "b": "3"}
     await client.patch(ConfigMap, "past", {"data": {"a": "4"}}, namespace="default")
     with pytest.raises(CtlError, match=r"somebody has changed data.a since"):

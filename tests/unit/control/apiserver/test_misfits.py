@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from control.apiserver.objects.misfits import misfit
+from control.apiserver.objects.misfits import type_error_message
 from protos.k8s import apps_v1_pb2 as apps
 from protos.k8s import core_v1_pb2 as core
 
@@ -50,4 +50,4 @@ def pod(**container: Any) -> Any:
     ],
 )
 def test_a_misfit_is_reported_as_go_does(message: Any, data: Any, path: str, expected: str) -> None:
-    assert misfit(data, message, path) == expected
+    assert type_error_message(data, message, path) == expected

@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 
 from control.apiserver.auth.rbac import allows, covers
-from control.apiserver.auth.roles import AUTOUPDATE, EDIT, VIEW, built_in, restored
+from control.apiserver.auth.roles import AUTOUPDATE, EDIT, VIEW, built_in, reconcile_role
 from protos.k8s.rbac_v1_pb2 import ClusterRole, PolicyRule
 
 
@@ -80,14 +80,14 @@ def test_an_upgrade_takes_too_wide_rules_from_a_role_and_keeps_added_ones() -> N
         rule("get list watch", "storage.k8s.io", "csistoragecapacities"),
     ]
     added = rule("get list watch", "core", "nodes")
-    upgraded = restored(ClusterRole(metadata={"name": "edit"}, rules=[*former, added]))
+    upgraded = reconcile_role(ClusterRole(metadata={"name": "edit"}, rules=[*former, added]))
     assert [*upgraded.rules] == [added, *EDIT]
     upgraded.rules.append(former[2])  # an administrator wants it back
-    assert restored(upgraded) == upgraded
+    assert reconcile_role(upgraded) == upgraded
 
 
 def test_missing_rules_come_back_unless_the_role_says_no() -> None:
     emptied = ClusterRole(metadata={"name": "view", "annotations": {AUTOUPDATE: "true"}})
-    assert [*restored(emptied).rules] == [*VIEW]
+    assert [*reconcile_role(emptied).rules] == [*VIEW]
     emptied.metadata.annotations[AUTOUPDATE] = "false"
-    assert not restored(emptied).rules
+    assert not reconcile_role(emptied).rules

@@ -5,7 +5,7 @@ from unittest.mock import MagicMock
 
 import pytest
 
-from control.apiserver.admission.reviews import answer
+from control.apiserver.admission.reviews import evaluate_review
 from control.apiserver.store.identity import LOCAL
 from protos.k8s.authorization_v1_pb2 import SubjectAccessReview
 
@@ -25,4 +25,4 @@ def test_a_node_may_list_its_own_pods(key: str, operator: str, values: list[str]
     selector = {"requirements": [{"key": key, "operator": operator, "values": values}]}
     attributes = {"verb": "list", "resource": "pods", "fieldSelector": selector}
     spec = {"user": "system:node:n1", "groups": ["system:nodes"], "resourceAttributes": attributes}
-    assert answer(SubjectAccessReview(spec=spec), LOCAL, feed).status.allowed is is_allowed
+    assert evaluate_review(SubjectAccessReview(spec=spec), LOCAL, feed).status.allowed is is_allowed

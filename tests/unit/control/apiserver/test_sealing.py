@@ -11,7 +11,7 @@ from control.api.codec import DecodeError
 from control.api.errors import NotFound
 from control.api.kinds import by_name
 from control.apiserver.main import Options, apiserver
-from control.apiserver.store.sealing import ConfigError, read_sealer
+from control.apiserver.store.sealing import ConfigError, read_encryptor
 from ctl.local.state.encryption import write_encryption
 from protos.k8s import core_v1_pb2 as core
 from raftstore.client import Client as Etcd
@@ -38,7 +38,7 @@ def provider(name: str, *keys: str) -> dict[str, Any]:
 
 def test_values_have_kubernetes_form(tmp_path: Path) -> None:
     """The sealed bytes are those of ``openssl enc -aes-256-cbc``."""
-    sealer = read_sealer(config(tmp_path / "c", provider("aescbc", "one"), {"identity": {}}))
+    sealer = read_encryptor(config(tmp_path / "c", provider("aescbc", "one"), {"identity": {}}))
     sealed = b"k8s:enc:aescbc:v1:one:" + bytes(16) + bytes.fromhex("41656703f45252a86bfb2e5d6efa2772")
     assert sealer.open(SECRETS, KEY, sealed) == (b"hello", False)
     assert sealer.open(SECRETS, KEY, b"hello") == (b"hello", True), "stored before encryption was on"
@@ -47,13 +47,13 @@ def test_values_have_kubernetes_form(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("name", ["aescbc", "aesgcm"])
 def test_the_first_provider_encrypts_and_all_decrypt(tmp_path: Path, name: str) -> None:
-    old = read_sealer(config(tmp_path / "old", provider(name, "one"))).seal(SECRETS, KEY, b"x" * 100)
+    old = read_encryptor(config(tmp_path / "old", provider(name, "one"))).seal(SECRETS, KEY, b"x" * 100)
     assert old.startswith(f"k8s:enc:{name}:v1:one:".encode()) and b"xxx" not in old
-    both = read_sealer(config(tmp_path / "both", provider(name, "two", "one")))
+    both = read_encryptor(config(tmp_path / "both", provider(name, "two", "one")))
     assert both.open(SECRETS, KEY, old) == (b"x" * 100, True)
     assert both.open(SECRETS, KEY, both.seal(SECRETS, KEY, b"y")) == (b"y", False)
     with pytest.raises(DecodeError, match=f"encrypted with k8s:enc:{name}:v1:one:, which is not configured"):
-        read_sealer(config(tmp_path / "two", provider(name, "two"))).open(SECRETS, KEY, old)
+        read_encryptor(config(tmp_path / "two", provider(name, "two"))).open(SECRETS, KEY, old)
     if name == "aesgcm":
         with pytest.raises(DecodeError, match="wrong key"):
             both.open(SECRETS, "/registry/secrets/other/login", old)
@@ -65,7 +65,7 @@ def test_resources_are_chosen_by_group(tmp_path: Path) -> None:
         ("*.", {SECRETS, MAPS}),
         ("*.*", {SECRETS, MAPS, DEPLOYMENTS}),
     ):
-        sealer = read_sealer(config(tmp_path / "c", provider("aesgcm", "k"), resources=(resources,)))
+        sealer = read_encryptor(config(tmp_path / "c", provider("aesgcm", "k"), resources=(resources,)))
         kinds = (SECRETS, MAPS, DEPLOYMENTS)
         assert {kind for kind in kinds if sealer.seal(kind, "k", b"x") != b"x"} == chosen
 
@@ -84,7 +84,7 @@ def test_resources_are_chosen_by_group(tmp_path: Path) -> None:
 def test_settings_that_cannot_be_used_say_why(tmp_path: Path, text: str, message: str) -> None:
     (tmp_path / "c").write_text(text)
     with pytest.raises(ConfigError, match=message):
-        read_sealer(tmp_path / "c")
+        read_encryptor(tmp_path / "c")
 
 
 async def test_secrets_are_sealed_when_they_are_written_and_read_whatever_they_are(store: Any, tmp_path: Path) -> None:

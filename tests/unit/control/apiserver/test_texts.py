@@ -9,10 +9,10 @@ import pytest
 from control.api.codec import from_envelope, to_json
 from control.api.kinds import by_name
 from control.apiserver.objects.reading import Event, Listing
-from control.apiserver.rest.answers import STEP, listing
+from control.apiserver.rest.answers import STEP, list_response
 from control.apiserver.rest.negotiation import PROTOBUF, Form
 from control.apiserver.rest.tables import partial
-from control.apiserver.rest.texts import STORED, Texts
+from control.apiserver.rest.texts import STORED, JsonCache
 from control.apiserver.rest.watching import Renderer
 from control.apiserver.store.cache import Change
 from protos.k8s.core_v1_pb2 import ConfigMap, Node, Pod
@@ -26,21 +26,21 @@ def pod(version: str, uid: str = "u", **labels: str) -> Any:
 
 
 def test_a_text_is_that_of_the_object() -> None:
-    texts, web = Texts(), pod("7", app="wéb")
+    texts, web = JsonCache(), pod("7", app="wéb")
     assert json.loads(texts.whole(web)) == to_json(web)
     listed = {name: value for name, value in to_json(web).items() if name not in ("apiVersion", "kind")}
     assert json.loads(texts.of(web)) == listed
 
 
 def test_each_version_is_encoded_once() -> None:
-    texts = Texts()
+    texts = JsonCache()
     first, second = texts.of(pod("7")), texts.of(pod("8", a="b"))
     assert texts.of(pod("8", a="b")) is second
     assert texts.of(pod("7")) == first != second
 
 
 def test_kinds_share_no_texts_and_objects_without_identity_have_none() -> None:
-    texts, node = Texts(), Node()
+    texts, node = JsonCache(), Node()
     node.metadata.uid, node.metadata.resourceVersion = "u", "7"
     assert texts.of(node) != texts.of(pod("7"))
     assert texts.of(pod("7", uid="")) != texts.of(pod("7", uid="", a="b"))
@@ -48,8 +48,8 @@ def test_kinds_share_no_texts_and_objects_without_identity_have_none() -> None:
 
 
 def test_the_cache_of_texts_is_limited() -> None:
-    size = len(Texts().of(pod("7")))
-    texts = Texts(bytes_max=size * 2)
+    size = len(JsonCache().of(pod("7")))
+    texts = JsonCache(bytes_max=size * 2)
     one = texts.of(pod("7", uid="1"))
     assert texts.of(pod("7", uid="1")) is one
     texts.of(pod("7", uid="2"))
@@ -79,7 +79,7 @@ async def test_others_get_turns_while_a_long_list_is_made(form: Form, monkeypatc
             await asyncio.sleep(0)
 
     waiting = asyncio.create_task(others())
-    body = (await listing(kind, Listing(items, 7, "next", 3), form, "", Texts())).body
+    body = (await list_response(kind, Listing(items, 7, "next", 3), form, "", JsonCache())).body
     waiting.cancel()
     assert turns >= 4 and isinstance(body, bytes)
     if form.encoding == PROTOBUF:

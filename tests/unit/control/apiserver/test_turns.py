@@ -2,11 +2,11 @@
 
 import asyncio
 
-from control.apiserver.requests.turns import Turns
+from control.apiserver.requests.turns import WritePacer
 
 
 async def test_reads_are_answered_between_writes() -> None:
-    turns, order = Turns(), []
+    turns, order = WritePacer(), []
 
     async def write(flow: str, name: str) -> None:
         await turns.take(flow)
@@ -27,7 +27,7 @@ async def test_reads_are_answered_between_writes() -> None:
 
 
 async def test_a_client_that_left_keeps_nobody_waiting() -> None:
-    turns = Turns()
+    turns = WritePacer()
     await turns.take("a")
     gone, left = (asyncio.create_task(turns.take("a")) for _ in range(2))
     await asyncio.sleep(0)

@@ -9,7 +9,7 @@ import pytest
 
 from control.api.codec import from_json, to_json
 from control.api.kinds import by_name
-from control.apiserver.admission.remarks import remark
+from control.apiserver.admission.remarks import check_and_warn
 from control.client import Client, errors
 from protos.k8s import apps_v1_pb2 as apps
 from protos.k8s import core_v1_pb2 as core
@@ -98,5 +98,5 @@ def test_a_restriction_is_refused_unless_the_stored_object_has_it() -> None:
     accounts, account = by_name("serviceaccounts"), core.ServiceAccount(metadata={"name": "a", "annotations": ENFORCED})
     for old in (None, core.ServiceAccount(metadata={"name": "a"})):
         with pytest.raises(errors.Invalid, match=r"enforce-mountable-secrets\]: Forbidden: true is not supported"):
-            remark(accounts, account, old)
-    assert remark(accounts, account, account) == []
+            check_and_warn(accounts, account, old)
+    assert check_and_warn(accounts, account, account) == []

@@ -11,7 +11,7 @@ import pytest
 from aiohttp import web
 
 from control.api.codec import from_json, to_json
-from control.api.matching import Resource, concerns
+from control.api.matching import Resource, matches_rules
 from control.client import Client, errors
 from protos.k8s import core_v1_pb2 as core
 from protos.k8s.admissionregistration_v1_pb2 import (
@@ -265,8 +265,8 @@ async def test_a_bad_configuration_is_refused_field_by_field(client: Client, hoo
 def test_rules_name_resources(resources: list[str], subresource: str, is_concerned: bool) -> None:
     rule = Rule(apiGroups=[""], apiVersions=["*"], resources=resources, scope="Namespaced")
     resource = Resource("", "v1", "pods", subresource)
-    assert concerns([RuleWithOperations(operations=["UPDATE"], rule=rule)], "UPDATE", resource) is is_concerned
-    assert not concerns([RuleWithOperations(operations=["CREATE"], rule=rule)], "UPDATE", resource)
+    assert matches_rules([RuleWithOperations(operations=["UPDATE"], rule=rule)], "UPDATE", resource) is is_concerned
+    assert not matches_rules([RuleWithOperations(operations=["CREATE"], rule=rule)], "UPDATE", resource)
 
 
 async def test_an_injected_container_gets_its_token_and_default_resources(

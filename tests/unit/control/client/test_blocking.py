@@ -11,7 +11,7 @@ from control.api.errors import not_found
 from control.api.kinds import by_name
 from control.apiserver.rpc.wire import abort
 from control.client import Client, errors
-from knarr.rpc.calls import CallFailed, Service, finish, methods_of
+from knarr.rpc.calls import CallFailed, Service, methods_of, run_blocking
 from knarr.rpc.quicktls import Files
 from knarr.rpc.serving import TLS, new_server
 from protos.k8s.core_v1_pb2 import Pod
@@ -73,7 +73,7 @@ def blocking(request: pytest.FixtureRequest) -> bool:
 
 def wait_for(blocking: bool, call: Coroutine[Any, Any, T]) -> Awaitable[T]:
     """The outcome of a client's call; a blocking one must not stop the server, which is in our loop."""
-    return asyncio.to_thread(finish, call) if blocking else call
+    return asyncio.to_thread(run_blocking, call) if blocking else call
 
 
 async def test_calls_share_a_connection_until_the_server_starts_again(
@@ -143,7 +143,7 @@ async def test_tls_without_the_module_ssl_trusts_no_more(server: Server, authori
         return len(resource.plural)
 
     def asked(*how: Any) -> Awaitable[int]:
-        return asyncio.to_thread(finish, ask(*how))
+        return asyncio.to_thread(run_blocking, ask(*how))
 
     assert await asked(server.address, ours.cert, ours.key, ours.ca) == LARGE_BYTES
     assert await asked(server.address.replace("127.0.0.1", "localhost"), ours.cert, ours.key, ours.ca) == LARGE_BYTES

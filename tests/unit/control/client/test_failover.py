@@ -16,7 +16,7 @@ from claims import free_port
 
 from control.client import Client, Informer, errors
 from control.client.failover import READS, STREAMS, Failover
-from knarr.rpc.calls import CallFailed, finish
+from knarr.rpc.calls import CallFailed, run_blocking
 from protos.k8s import core_v1_pb2 as core
 from protos.knarr import cluster_pb2 as pb
 from protos.knarr.stream_pb2 import LogChunk, LogRequest
@@ -147,13 +147,13 @@ def test_a_command_uses_the_server_that_answers(stores: dict[str, Any], tmp_path
     deadline = time.monotonic() + 60
     while True:
         try:
-            namespace = finish(client.get(core.Namespace, "default"))
+            namespace = run_blocking(client.get(core.Namespace, "default"))
             break
         except errors.ApiError:
             assert time.monotonic() < deadline
             time.sleep(0.1)
     assert namespace.metadata.name == "default"
-    finish(client.aclose())
+    run_blocking(client.aclose())
     server.process.kill()
     server.process.wait()
 
@@ -181,12 +181,12 @@ def test_a_write_is_repeated_only_if_it_was_not_sent(unsent: bool, tried: int) -
 
     servers = Failover([lambda: Server("a"), lambda: Server("b")], None)
     if unsent:
-        assert finish(servers.Create(None)) == "made"
+        assert run_blocking(servers.Create(None)) == "made"
     else:
         with pytest.raises(CallFailed):
-            finish(servers.Create(None))
+            run_blocking(servers.Create(None))
     assert len(calls) == tried
-    assert finish(servers.Create(None)) == "made" and calls[-1] == "b", "the next call avoids the lost server"
+    assert run_blocking(servers.Create(None)) == "made" and calls[-1] == "b", "the next call avoids the lost server"
 
 
 def test_events_of_one_version_come_once_each() -> None:
@@ -216,7 +216,7 @@ def test_events_of_one_version_come_once_each() -> None:
         servers = Failover([Server, Server], None)
         return [each.resource_version async for each in servers.Watch(pb.WatchRequest(resource_version="5"))]
 
-    assert finish(versions()) == ["7", "7", "7", "9"]
+    assert run_blocking(versions()) == ["7", "7", "7", "9"]
     assert asked == ["5", "7"]
 
 
@@ -239,10 +239,10 @@ def test_a_followed_log_goes_on_after_its_last_line_elsewhere() -> None:
         servers = Failover([Server, Server], None)
         return [chunk.data async for chunk in servers.Log(LogRequest(tail_lines=9, **wanted))]
 
-    assert finish(read(follow=True)) == [b"0", b"1", b"2", b"3", b"4"]
+    assert run_blocking(read(follow=True)) == [b"0", b"1", b"2", b"3", b"4"]
     assert [(each.since_time_ns, each.HasField("tail_lines")) for each in asked] == [(0, True), (3, False)]
     with pytest.raises(CallFailed):  # it would seem to be whole
-        finish(read())
+        run_blocking(read())
 
 
 async def test_a_stream_begins_at_a_server_that_answers() -> None:

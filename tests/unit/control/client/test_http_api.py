@@ -9,7 +9,7 @@ import pytest
 
 from control.api.kinds import KNOWN, Kinds
 from control.client import Client, errors
-from control.client.http.cluster import REPEATS, HttpCluster
+from control.client.http.cluster import RETRIES_MAX, HttpCluster
 from control.client.http.messages import JSON, Call, Reply
 from protos.k8s import core_v1_pb2 as core
 
@@ -71,7 +71,7 @@ async def test_a_request_is_repeated_when_the_server_asks_for_it() -> None:
     async with client_on(carrier) as client:
         assert (await client.list(core.Node)).resource_version == "7"
         assert carrier.paused_s == 3
-        for retry_after, times in (("1", REPEATS + 1), ("", 1)):  # a budget that forbids an eviction names no time
+        for retry_after, times in (("1", RETRIES_MAX + 1), ("", 1)):  # a budget that forbids an eviction names no time
             carrier.answers, carrier.calls = [busy(retry_after)] * times, []
             with pytest.raises(errors.TooManyRequests):
                 await client.list(core.Node)

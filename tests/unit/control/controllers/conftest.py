@@ -16,7 +16,7 @@ from control.apiserver.main import Options, serve_options
 from control.client import Client, errors
 from control.controllers.autoscaler import AutoscalerController
 from control.controllers.controller import Environment
-from control.controllers.daemonset import DaemonSets
+from control.controllers.daemonset import DaemonSetController
 from control.controllers.deployment import DeploymentController
 from control.controllers.disruption import DisruptionController
 from control.controllers.endpoints import EndpointsController
@@ -27,9 +27,9 @@ from control.controllers.ingress import IngressController
 from control.controllers.mirroring import MirroringController
 from control.controllers.node import NodeController
 from control.controllers.podgc import PodGCController
-from control.controllers.replication import ReplicaSets, ReplicationControllers
+from control.controllers.replication import ReplicaSetController, ReplicationManager
 from control.controllers.servicelb import ServiceLBController
-from control.controllers.statefulset import StatefulSets
+from control.controllers.statefulset import StatefulSetController
 from protos.k8s import core_v1_pb2 as core
 
 NOW = 1_000_000.0
@@ -157,13 +157,13 @@ async def controllers(client: Client) -> AsyncIterator[Environment]:
     """All controllers, running."""
     env = Environment(client)
     every = [
-        ReplicationControllers(env),
-        ReplicaSets(env),
+        ReplicationManager(env),
+        ReplicaSetController(env),
         DeploymentController(env),
         AutoscalerController(env, sync_s=0.1),
         DisruptionController(env),
-        DaemonSets(env),
-        StatefulSets(env),
+        DaemonSetController(env),
+        StatefulSetController(env),
         EndpointsController(env),
         MirroringController(env),
         EndpointSliceController(env),

@@ -18,7 +18,7 @@ from control.controllers.claims import ClaimController
 from control.controllers.controller import Environment
 from control.controllers.volumes import VolumeController
 from control.kubelet.csi.mounter import Mounter
-from control.kubelet.csi.ownership import give
+from control.kubelet.csi.ownership import set_volume_ownership
 from control.kubelet.csi.plugins import describe
 from control.kubelet.storage.mounts import is_mounted, unmount
 from control.scheduler.provisioning import provisioning_of
@@ -102,12 +102,12 @@ def test_files_belong_to_the_group_of_the_pod(tmp_path: Path) -> None:
     (top / "folder").mkdir(parents=True)
     (top / "folder/file").touch(mode=0o600)
     (top / "link").symlink_to(outside)
-    give(top, 1234)
+    set_volume_ownership(top, 1234)
     assert [(path.stat().st_gid, path.stat().st_mode & 0o7777) for path in (top, top / "folder/file", outside)] == [
         (1234, 0o2775), (1234, 0o660), (outside.lstat().st_gid, 0o600),
     ]  # fmt: skip
     (top / "folder/later").touch(mode=0o600)
-    give(top, 1234, only_if_needed=True)
+    set_volume_ownership(top, 1234, only_if_needed=True)
     assert (top / "folder/later").stat().st_mode & 0o777 == 0o600
 
 

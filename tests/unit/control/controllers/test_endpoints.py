@@ -65,7 +65,7 @@ def test_endpoints_that_a_user_made_are_copied_into_slices(service: Any) -> None
         {"addresses": [{"ip": "192.0.2.1"}], "ports": [{"name": "dns", "port": 53, "protocol": "UDP"}]},
         team="a",
     )
-    slices = _apply(mirroring.plan(mirroring.mirrored(by_hand), []), [])
+    slices = _apply(mirroring.plan(mirroring.desired_slices(by_hand), []), [])
     by_group = {
         (item.addressType, item.ports[0].port): [(e.addresses[0], e.conditions.ready) for e in item.endpoints]
         for item in slices
@@ -78,11 +78,11 @@ def test_endpoints_that_a_user_made_are_copied_into_slices(service: Any) -> None
     metadata = slices[0].metadata
     assert (metadata.labels["kubernetes.io/service-name"], metadata.labels["team"]) == ("web", "a")
     assert dict(metadata.annotations) == {"note": "x"} and metadata.ownerReferences[0].kind == "Endpoints"
-    again = mirroring.plan(mirroring.mirrored(by_hand), slices)
+    again = mirroring.plan(mirroring.desired_slices(by_hand), slices)
     assert (again.create, again.update, again.delete) == ([], [], [])
     del by_hand.subsets[2]
     by_hand.subsets[0].addresses[0].ip = "192.0.2.9"
-    changed = mirroring.plan(mirroring.mirrored(by_hand), slices)
+    changed = mirroring.plan(mirroring.desired_slices(by_hand), slices)
     assert (len(changed.create), len(changed.update), len(changed.delete)) == (0, 1, 1)
 
 

@@ -8,7 +8,7 @@ import pytest
 
 from control.client import Client, errors
 from control.controllers.gauges import read_values
-from control.controllers.scaling import Unmeasured
+from control.controllers.scaling import MetricUnavailable
 
 Make = Callable[..., Any]
 LENGTH = {"name": "length"}
@@ -80,5 +80,5 @@ async def test_a_missing_value_says_why(make: Make) -> None:
         (Server(**{path: {"items": [{}]}}), "External", {"metric": LENGTH}, "value"),
     ):
         values = await read(make, server, type_, **source)
-        assert isinstance(values, Unmeasured) and words in str(values)
+        assert isinstance(values, MetricUnavailable) and words in str(values)
         assert values.reason == f"FailedGet{type_}Metric"

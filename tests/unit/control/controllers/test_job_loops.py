@@ -13,7 +13,7 @@ from control.client import Client
 from control.controllers.controller import Environment
 from control.controllers.cronjob import CronJobController
 from control.controllers.garbage import GarbageCollector
-from control.controllers.job import JobController, TrackedPods
+from control.controllers.job import JobController, OrphanedPodController
 from control.controllers.tracking import TRACKING
 from protos.k8s import batch_v1_pb2 as batch
 from protos.k8s import core_v1_pb2 as core
@@ -28,7 +28,7 @@ async def clock(client: Client) -> AsyncIterator[list[float]]:
     ahead, env = [0.0], Environment(client)
     real = env.now
     env.now = lambda: real() + ahead[0]
-    every = [JobController(env), TrackedPods(env), CronJobController(env), GarbageCollector(env)]
+    every = [JobController(env), OrphanedPodController(env), CronJobController(env), GarbageCollector(env)]
     tasks = [asyncio.create_task(env.run()), *(asyncio.create_task(one.run()) for one in every)]
     try:
         yield ahead

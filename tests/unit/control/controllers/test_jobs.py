@@ -12,7 +12,7 @@ from control.api.codec import from_json
 from control.api.defaults import set_defaults
 from control.api.kinds import by_message
 from control.apiserver.admission.strategy import prepare_create
-from control.controllers.completion import CONTROLLER, expires_in, finished, is_ours, reconcile
+from control.controllers.completion import CONTROLLER, expires_in, finished_condition, is_managed, reconcile
 from control.controllers.failures import FAILURES, backoff_left
 from control.controllers.tracking import INDEX, TRACKING, index_of, is_tracked
 from protos.k8s import core_v1_pb2 as core
@@ -44,7 +44,7 @@ class World:
 
     def step(self, writes: int = 4) -> None:
         """Look once and act; after so many kinds of writes the controller is killed."""
-        if finished(self.job):
+        if finished_condition(self.job):
             return
         actions = reconcile(self.job, self.pods.values(), True, self.now)
         self.look_again_s = actions.look_again_s
@@ -156,7 +156,7 @@ def test_every_pod_is_counted_once_whoever_deletes_it_and_whenever_the_controlle
     world.settle()
     for name in [name for name, pod in world.pods.items() if not meta.pod_is_finished(pod)]:
         world.end(name, code=143)
-    assert finished(world.settle().job) == "Complete"
+    assert finished_condition(world.settle().job) == "Complete"
     assert world.counts() == (0, completions, failed)
     assert not any(map(is_tracked, world.pods.values()))
     assert not world.job.status.uncountedTerminatedPods.ListFields()
@@ -168,10 +168,10 @@ def test_pods_without_a_number_of_completions_share_the_work() -> None:
     assert not world.job.spec.HasField("completions") and len(world.running()) == 3
     world.end("p0")
     world.settle()
-    assert world.running() == ["p1", "p2"] and not finished(world.job)
+    assert world.running() == ["p1", "p2"] and not finished_condition(world.job)
     world.end("p1")
     world.end("p2")
-    assert world.settle().counts() == (0, 3, 0) and finished(world.job) == "Complete"
+    assert world.settle().counts() == (0, 3, 0) and finished_condition(world.job) == "Complete"
 
 
 def test_each_index_succeeds_once() -> None:
@@ -189,7 +189,7 @@ def test_each_index_succeeds_once() -> None:
     world.settle()
     assert world.job.status.completedIndexes == "0-2"
     world.end("p3")
-    assert world.settle().job.status.completedIndexes == "0-3" and finished(world.job) == "Complete"
+    assert world.settle().job.status.completedIndexes == "0-3" and finished_condition(world.job) == "Complete"
 
 
 def test_failed_pods_are_replaced_later_and_later_until_the_limit() -> None:
@@ -227,7 +227,7 @@ def test_restarts_in_place_count_as_failures() -> None:
     world.settle()
     assert world.conditions() == {"FailureTarget": "BackoffLimitExceeded"} and not world.running()
     world.end("p0", code=137)
-    assert world.settle().counts() == (0, 0, 1) and finished(world.job) == "Failed"
+    assert world.settle().counts() == (0, 0, 1) and finished_condition(world.job) == "Failed"
 
 
 def test_a_deadline_ends_the_job_with_its_pods() -> None:
@@ -238,9 +238,9 @@ def test_a_deadline_ends_the_job_with_its_pods() -> None:
     assert not world.running() and world.conditions() == {"FailureTarget": "DeadlineExceeded"}
     assert world.job.status.terminating == 2
     world.end("p0", code=143)
-    assert not finished(world.settle().job)
+    assert not finished_condition(world.settle().job)
     world.end("p1", code=143)
-    assert world.settle().counts() == (0, 0, 2) and finished(world.job) == "Failed"
+    assert world.settle().counts() == (0, 0, 2) and finished_condition(world.job) == "Failed"
 
 
 def test_a_suspended_job_has_no_pods_and_its_deadline_begins_anew() -> None:
@@ -383,5 +383,5 @@ def test_a_finished_job_expires(ttl: dict[str, int], left: float | None, now: fl
 
 
 def test_jobs_of_other_controllers_are_left_alone() -> None:
-    assert is_ours(new_job()) and is_ours(new_job(managedBy=CONTROLLER))
-    assert not is_ours(new_job(managedBy="example.com/other"))
+    assert is_managed(new_job()) and is_managed(new_job(managedBy=CONTROLLER))
+    assert not is_managed(new_job(managedBy="example.com/other"))

@@ -32,7 +32,7 @@ def test_a_token_signs_as_kubeadm_does() -> None:
 def test_other_texts_are_no_tokens(text: str) -> None:
     assert jointokens.parse(text) is None
     assert jointokens.parse(str(TOKEN)) == TOKEN
-    assert jointokens.parse(str(jointokens.make()))
+    assert jointokens.parse(str(jointokens.generate()))
 
 
 def test_a_secret_is_valid_for_a_time_and_a_usage() -> None:
@@ -53,7 +53,7 @@ async def test_signatures_follow_the_tokens(client: Client, until: Any) -> None:
     await client.create(info)
     env = Environment(client)
     controller = JoinTokenController(env)
-    late = jointokens.make()
+    late = jointokens.generate()
     async with asyncio.TaskGroup() as tasks:
         running = [tasks.create_task(env.run()), tasks.create_task(controller.run())]
         await client.create(jointokens.to_secret(TOKEN, None))

@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from control.controllers.garbage import blocking, judge, may_go
+from control.controllers.garbage import blocking, can_finalize, classify
 from control.controllers.node import assess, evictions, with_taints, with_unknown
 from control.controllers.podgc import plan_garbage
 from control.controllers.servicelb import plan_address
@@ -124,19 +124,19 @@ def dependent(*uids: str) -> core.Pod:
 def test_dependents_of_gone_owners_go(rc: Any) -> None:
     alive = {"a": owner("a")}
     find = lambda reference: alive.get(reference.uid)  # noqa: E731
-    assert judge(dependent("a"), find) == judge(dependent(), find)
-    assert not judge(dependent("a"), find).delete
-    assert judge(dependent("x"), find).delete
-    assert judge(dependent("a", "x"), find).drop == ("x",)
+    assert classify(dependent("a"), find) == classify(dependent(), find)
+    assert not classify(dependent("a"), find).delete
+    assert classify(dependent("x"), find).delete
+    assert classify(dependent("a", "x"), find).drop == ("x",)
 
 
 def test_foreground_and_blocking() -> None:
     waiting = owner("a", "foregroundDeletion", deleting=True)
-    verdict = judge(dependent("a"), lambda reference: waiting)
+    verdict = classify(dependent("a"), lambda reference: waiting)
     assert (verdict.delete, verdict.propagation) == (True, "Foreground")
     assert blocking(waiting, [dependent("a"), dependent("b")]) == [dependent("a")]
     plain = owner("a", deleting=True)
-    assert not judge(dependent("a"), lambda reference: plain).delete
+    assert not classify(dependent("a"), lambda reference: plain).delete
 
 
 @pytest.mark.parametrize(
@@ -157,4 +157,4 @@ def test_foreground_and_blocking() -> None:
 def test_owners_that_wait_for_each_other_in_a_circle_may_go(owned: dict[str, list[str]], going: set[str]) -> None:
     waiting = {uid: owner(uid, "foregroundDeletion", deleting=True) for uid in owned}
     find = lambda match: [waiting.get(uid) or owner(uid) for uid in owned[match.metadata.uid]]  # noqa: E731
-    assert {uid for uid, obj in waiting.items() if may_go(obj, find)} == going
+    assert {uid for uid, obj in waiting.items() if can_finalize(obj, find)} == going

@@ -11,7 +11,7 @@ from control.api import meta
 from control.api.codec import from_json
 from control.api.defaults import set_defaults
 from control.controllers.ordinals import Actions, reconcile
-from control.controllers.revisions import HASH_LABEL, trace
+from control.controllers.revisions import HASH_LABEL, build_history
 from protos.k8s import apps_v1_pb2 as apps
 from protos.k8s import core_v1_pb2 as core
 
@@ -46,7 +46,7 @@ class World:
 
     def step(self) -> Actions:
         """One look of the controller, and all it asks for."""
-        history = trace(self.owner, self.revisions.values())
+        history = build_history(self.owner, self.revisions.values())
         self.revisions[history.present.metadata.name] = history.present
         actions = reconcile(self.owner, history, list(self.pods.values()), self.claims.values(), True, NOW)
         for claim in actions.store:

@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 
 from control.api.codec import from_json
-from control.controllers.pacing import History, Settled, settle
+from control.controllers.pacing import History, Recommendation, apply_behavior
 
 STEP_S = 60
 
@@ -20,7 +20,7 @@ def run(rules: Any, replicas: int, wished: int, steps: int, step_s: float = STEP
     past, seen = History(), []
     for number in range(steps):
         now = number * step_s
-        after = settle(rules, replicas, wished, past, now).replicas
+        after = apply_behavior(rules, replicas, wished, past, now).replicas
         past.proposals.append((now, wished))
         past.changes.append((now, after - replicas))
         replicas = after
@@ -38,15 +38,15 @@ def test_without_a_behavior_growth_doubles_or_adds_four() -> None:
 
 def test_shrinking_waits_until_nothing_asked_for_more_within_five_minutes() -> None:
     past = History([(0.0, 10), (100.0, 6)])
-    assert settle(spec(), 10, 2, past, 299) == Settled(10, "ScaleDownStabilized", "DesiredWithinRange")
-    assert settle(spec(), 10, 2, past, 300).replicas == 6
-    assert settle(spec(), 10, 2, past, 400) == Settled(2, "ReadyForNewScale", "DesiredWithinRange")
+    assert apply_behavior(spec(), 10, 2, past, 299) == Recommendation(10, "ScaleDownStabilized", "DesiredWithinRange")
+    assert apply_behavior(spec(), 10, 2, past, 300).replicas == 6
+    assert apply_behavior(spec(), 10, 2, past, 400) == Recommendation(2, "ReadyForNewScale", "DesiredWithinRange")
 
 
 def test_growing_may_wait_too() -> None:
     past, calm = History([(0.0, 3)]), spec(scaleUp={"stabilizationWindowSeconds": 60})
-    assert settle(calm, 3, 6, past, 59) == Settled(3, "ScaleUpStabilized", "DesiredWithinRange")
-    assert settle(calm, 3, 6, past, 60).replicas == 6
+    assert apply_behavior(calm, 3, 6, past, 59) == Recommendation(3, "ScaleUpStabilized", "DesiredWithinRange")
+    assert apply_behavior(calm, 3, 6, past, 60).replicas == 6
 
 
 def test_the_policy_that_allows_most_decides_by_default() -> None:
@@ -66,16 +66,16 @@ def test_a_period_counts_what_was_done_in_it() -> None:
 @pytest.mark.parametrize(
     ("wished", "settled"),
     [
-        (9, Settled(6, "ReadyForNewScale", "TooManyReplicas")),
-        (1, Settled(2, "ReadyForNewScale", "TooFewReplicas")),
-        (5, Settled(5, "ReadyForNewScale", "DesiredWithinRange")),
+        (9, Recommendation(6, "ReadyForNewScale", "TooManyReplicas")),
+        (1, Recommendation(2, "ReadyForNewScale", "TooFewReplicas")),
+        (5, Recommendation(5, "ReadyForNewScale", "DesiredWithinRange")),
     ],
 )
-def test_a_replica_bound_that_limits_is_reported(wished: int, settled: Settled) -> None:
-    assert settle(spec(2, 6, scaleDown={"stabilizationWindowSeconds": 0}), 4, wished, History(), 0) == settled
+def test_a_replica_bound_that_limits_is_reported(wished: int, settled: Recommendation) -> None:
+    assert apply_behavior(spec(2, 6, scaleDown={"stabilizationWindowSeconds": 0}), 4, wished, History(), 0) == settled
 
 
 def test_a_rate_that_limits_is_reported() -> None:
-    assert settle(spec(), 4, 50, History(), 0).limit == "ScaleUpLimit"
+    assert apply_behavior(spec(), 4, 50, History(), 0).limit == "ScaleUpLimit"
     slow = spec(scaleDown={"stabilizationWindowSeconds": 0, "policies": [policy("Pods", 1)]})
-    assert settle(slow, 9, 2, History(), 0).limit == "ScaleDownLimit"
+    assert apply_behavior(slow, 9, 2, History(), 0).limit == "ScaleDownLimit"

@@ -6,7 +6,7 @@ from typing import Any
 
 from control.client import Client
 from control.controllers.controller import Environment
-from control.controllers.ranges import RangeController, free_range, in_order
+from control.controllers.ranges import NodeIPAMController, free_range, natural_sort_key
 from protos.k8s import core_v1_pb2 as core
 
 
@@ -20,13 +20,13 @@ def test_the_range_after_the_highest_is_given_and_then_the_first_free_one() -> N
 
 
 def test_nodes_are_numbered_as_people_count() -> None:
-    assert sorted(["n-10", "n-2", "n"], key=in_order) == ["n", "n-2", "n-10"]
+    assert sorted(["n-10", "n-2", "n"], key=natural_sort_key) == ["n", "n-2", "n-10"]
 
 
 async def test_no_two_nodes_get_the_same_range(client: Client, until: Any) -> None:
     await client.create(core.Node(metadata={"name": "old"}, spec={"podCIDR": "10.1.1.0/24"}))
     env = Environment(client)
-    controller = RangeController(env, "10.1.0.0/22")
+    controller = NodeIPAMController(env, "10.1.0.0/22")
     async with asyncio.TaskGroup() as tasks:
         running = [tasks.create_task(env.run()), tasks.create_task(controller.run())]
         await asyncio.gather(*(client.create(core.Node(metadata={"name": f"n{number}"})) for number in range(3)))
@@ -50,7 +50,7 @@ async def test_no_two_nodes_get_the_same_range(client: Client, until: Any) -> No
 
 async def test_the_range_of_a_deleted_node_is_given_again_when_no_other_is_left(client: Client, until: Any) -> None:
     env = Environment(client)
-    controller = RangeController(env, "10.1.0.0/22")
+    controller = NodeIPAMController(env, "10.1.0.0/22")
 
     async def has_range() -> bool:
         return bool((await client.get(core.Node, "replaced")).spec.podCIDR)

@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from control.controllers.expectations import TIMEOUT_S, Expectations
-from control.controllers.owned import batches, pod_from
+from control.controllers.owned import pod_from, slow_start_batches
 from control.controllers.replicas import DELETION_COST, deletion_rank, reconcile
 from protos.k8s import core_v1_pb2 as core
 
@@ -100,7 +100,7 @@ def test_new_pod_is_the_template_with_an_owner(rc: Any) -> None:
 
 
 def test_slow_start() -> None:
-    assert list(batches(10)) == [1, 2, 4, 3]
+    assert list(slow_start_batches(10)) == [1, 2, 4, 3]
 
 
 def test_expectations_are_met_by_what_is_seen_or_by_time() -> None:

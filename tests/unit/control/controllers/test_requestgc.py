@@ -10,15 +10,15 @@ from cryptography.hazmat.primitives.asymmetric import ec
 
 from control.client import Client
 from control.controllers.controller import Environment
-from control.controllers.requestgc import RequestGCController, ends_at
+from control.controllers.requestgc import CSRCleanerController, expires_at
 from protos.k8s.certificates_v1_pb2 import CertificateSigningRequest
 
 
 def test_an_open_request_has_a_day_and_a_decided_one_an_hour() -> None:
     request = CertificateSigningRequest(metadata={"creationTimestamp": {"seconds": 1000}})
-    assert ends_at(request) == 1000 + 24 * 3600
+    assert expires_at(request) == 1000 + 24 * 3600
     request.status.conditions.add(type="Approved", lastUpdateTime={"seconds": 5000})
-    assert ends_at(request) == 5000 + 3600
+    assert expires_at(request) == 5000 + 3600
 
 
 async def test_finished_requests_are_deleted(client: Client, until: Any) -> None:
@@ -31,7 +31,7 @@ async def test_finished_requests_are_deleted(client: Client, until: Any) -> None
     await client.update_approval(request)
 
     env = Environment(client, now=lambda: time.time() + 2 * 3600)
-    controller = RequestGCController(env)
+    controller = CSRCleanerController(env)
     async with asyncio.TaskGroup() as tasks:
         running = [tasks.create_task(env.run()), tasks.create_task(controller.run())]
 

@@ -6,7 +6,7 @@ from control.api import meta
 from control.api.codec import from_json
 from control.api.encode import to_json
 from control.api.patch import strategic
-from control.controllers.revisions import CHANGE_CAUSE, orphans, surplus, template_of, trace
+from control.controllers.revisions import CHANGE_CAUSE, build_history, orphans, revisions_to_delete, template_of
 from protos.k8s import apps_v1_pb2 as apps
 
 
@@ -21,7 +21,7 @@ def lived(*images: str, **spec: Any) -> list[apps.ControllerRevision]:
     """The revisions after the templates with these images."""
     revisions: dict[str, apps.ControllerRevision] = {}
     for image in images:
-        present = trace(daemons(image, **spec), revisions.values()).present
+        present = build_history(daemons(image, **spec), revisions.values()).present
         revisions[present.metadata.name] = present
     return list(revisions.values())
 
@@ -30,21 +30,21 @@ def test_a_template_is_kept_once_and_a_rollback_is_a_new_revision() -> None:
     first, second = lived("app:1", "app:2")
     assert [first.revision, second.revision] == [1, 2]
     assert first.metadata.annotations[CHANGE_CAUSE] == "use app:1"
-    same = trace(daemons("app:2"), [second, first])
+    same = build_history(daemons("app:2"), [second, first])
     assert (same.present, same.stored, same.past) == (second, True, (first,))
-    back = trace(daemons("app:1"), [first, second])
+    back = build_history(daemons("app:1"), [first, second])
     assert (back.present.metadata.name, back.present.revision, back.stored) == (first.metadata.name, 3, False)
 
 
 def test_kinds_of_one_name_and_template_do_not_share_a_revision() -> None:
-    names = {trace(daemons(kind=kind), []).present.metadata.name for kind in ("DaemonSet", "StatefulSet")}
+    names = {build_history(daemons(kind=kind), []).present.metadata.name for kind in ("DaemonSet", "StatefulSet")}
     assert len(names) == 2
 
 
 def test_a_revision_brings_its_template_back_as_kubectl_applies_it() -> None:
     old, new = daemons("app:1"), daemons("app:2")
     new.spec.template.spec.nodeSelector["disk"] = "ssd"
-    revision = trace(old, []).present
+    revision = build_history(old, []).present
     assert template_of(revision) == old.spec.template
     patch = to_json(revision)["data"]
     restored = from_json(strategic(to_json(new), patch, new.DESCRIPTOR))
@@ -54,8 +54,8 @@ def test_a_revision_brings_its_template_back_as_kubectl_applies_it() -> None:
 def test_history_ends_at_its_limit_but_keeps_what_pods_are_made_from() -> None:
     known = lived(*(f"app:{n}" for n in range(5)), revisionHistoryLimit=1)
     owner = daemons("app:4", revisionHistoryLimit=1)
-    history = trace(owner, known)
-    assert [revision.revision for revision in surplus(owner, history, {known[0].metadata.name})] == [2, 3]
+    history = build_history(owner, known)
+    assert [revision.revision for revision in revisions_to_delete(owner, history, {known[0].metadata.name})] == [2, 3]
 
 
 def test_revisions_without_an_owner_are_adopted_by_labels() -> None:

@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 
 from control.api import meta
 from control.api.codec import from_json
-from control.controllers.rollout import DESIRED, HASH_LABEL, REVISION, Actions, bounds, complete, reconcile
+from control.controllers.rollout import DESIRED, HASH_LABEL, REVISION, Actions, bounds, is_complete, reconcile
 from protos.k8s import apps_v1_pb2 as apps
 
 NOW = 1_000_000.0
@@ -85,7 +85,7 @@ def test_first_rollout_makes_one_replica_set_with_a_hash() -> None:
     assert rs.metadata.name == f"web-{mark}" and len(mark) == 10
     assert rs.spec.selector.matchLabels[HASH_LABEL] == rs.spec.template.metadata.labels[HASH_LABEL] == mark
     assert (rs.spec.replicas, rs.metadata.annotations[REVISION]) == (3, "1")
-    assert complete(web.status, 3)
+    assert is_complete(web.status, 3)
     assert meta.condition_is(web.status.conditions, "Available")
 
 

@@ -9,7 +9,7 @@ import pytest
 from control.api import meta
 from control.controllers.autoscaler import decide
 from control.controllers.pacing import History
-from control.controllers.scaling import Proposal, Unmeasured, propose
+from control.controllers.scaling import MetricUnavailable, Proposal, propose
 from protos.k8s.autoscaling_v1_pb2 import Scale
 from protos.k8s.metrics_v1beta1_pb2 import PodMetrics
 
@@ -108,17 +108,17 @@ def test_memory_counts_from_the_start(autoscaler: Make, web: Make, now: float) -
 
 def test_a_metric_that_tells_nothing_says_why(autoscaler: Make, web: Make, pod: Make, now: float) -> None:
     scaler = autoscaler(("cpu", HALF_REQUESTED))
-    with pytest.raises(Unmeasured, match="no ready pod has reported its cpu usage"):
+    with pytest.raises(MetricUnavailable, match="no ready pod has reported its cpu usage"):
         asked(scaler, [web("a")], {}, now)
-    with pytest.raises(Unmeasured, match="missing request for cpu in container c of Pod a"):
+    with pytest.raises(MetricUnavailable, match="missing request for cpu in container c of Pod a"):
         asked(scaler, [pod("a")], using(now, a="1"), now)
     length = {"metric": {"name": "length"}, "target": {"type": "AverageValue", "averageValue": "10"}}
     waiting = autoscaler(metrics=[{"type": "Pods", "pods": length}])
-    with pytest.raises(Unmeasured, match="no ready pod has reported its length usage") as caught:
+    with pytest.raises(MetricUnavailable, match="no ready pod has reported its length usage") as caught:
         asked(waiting, [web("a")], using(now, a="1"), now)
     assert caught.value.reason == "FailedGetPodsMetric"
     other = {"name": "cpu", "container": "other", "target": HALF_REQUESTED}
-    with pytest.raises(Unmeasured, match="Pod a has no container other") as caught:
+    with pytest.raises(MetricUnavailable, match="Pod a has no container other") as caught:
         asked(autoscaler(metrics=[{"type": "ContainerResource", "containerResource": other}]), [web("a")], {}, now)
     assert caught.value.reason == "FailedGetContainerResourceMetric"
 
@@ -167,7 +167,7 @@ def test_replicas_follow_what_other_programs_measure(
 def test_each_metric_gets_its_own_values(autoscaler: Make, web: Make, now: float) -> None:
     queues = [{"metric": {"name": name}, "target": AVERAGE} for name in ("mails", "orders")]
     scaler = autoscaler(metrics=[{"type": "External", "external": queue} for queue in queues])
-    values = {0: Unmeasured("FailedGetExternalMetric", "no such queue"), 1: {"": Fraction(30)}}
+    values = {0: MetricUnavailable("FailedGetExternalMetric", "no such queue"), 1: {"": Fraction(30)}}
     decision = decide(scaler, Scale(spec={"replicas": 1}), [web("a")], {}, History(), now, values)
     assert (decision.replicas, decision.reason) == (3, "external metric orders above target")
     assert [str(trouble) for trouble in decision.troubles] == ["no such queue"]

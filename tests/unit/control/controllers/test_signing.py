@@ -10,8 +10,8 @@ from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from control.api.nodecertificates import host_name
-from control.controllers.signing import NODE, SERVING, Authority, decide, objection
-from ctl.local.state.pki import make_pair
+from control.controllers.signing import NODE, SERVING, Authority, decide, denial_reason
+from ctl.local.state.pki import create_self_signed
 from protos.k8s import core_v1_pb2 as core
 from protos.k8s.certificates_v1_pb2 import CertificateSigningRequest, CertificateSigningRequestSpec
 
@@ -43,26 +43,28 @@ NODES = [node("a", "192.0.2.1"), node("b", "192.0.2.2")]
 
 
 def test_a_token_makes_new_nodes_only() -> None:
-    assert objection(spec(NODE, *JOINING), request("system:node:c"), NODES) == ""
-    assert "may not become" in (objection(spec(NODE, *JOINING), request("system:node:a"), NODES) or "")
-    assert objection(spec(NODE, "system:node:a", "system:nodes"), request("system:node:a"), NODES) == ""
+    assert denial_reason(spec(NODE, *JOINING), request("system:node:c"), NODES) == ""
+    assert "may not become" in (denial_reason(spec(NODE, *JOINING), request("system:node:a"), NODES) or "")
+    assert denial_reason(spec(NODE, "system:node:a", "system:nodes"), request("system:node:a"), NODES) == ""
     assert "may not become" in (
-        objection(spec(NODE, "system:node:a", "system:nodes"), request("system:node:b"), NODES) or ""
+        denial_reason(spec(NODE, "system:node:a", "system:nodes"), request("system:node:b"), NODES) or ""
     )
 
 
 def test_a_deleted_node_cannot_renew_its_certificate() -> None:
-    assert "may not become" in (objection(spec(NODE, "system:node:c"), request("system:node:c"), NODES) or "")
+    assert "may not become" in (denial_reason(spec(NODE, "system:node:c"), request("system:node:c"), NODES) or "")
 
 
 def test_nobody_gets_rights_beside_those_of_a_node() -> None:
-    assert "organization" in (objection(spec(NODE, *JOINING), request("system:node:c", "system:masters"), NODES) or "")
-    assert "host names" in (objection(spec(NODE, *JOINING), request("system:node:c", hosts=("c",)), NODES) or "")
+    assert "organization" in (
+        denial_reason(spec(NODE, *JOINING), request("system:node:c", "system:masters"), NODES) or ""
+    )
+    assert "host names" in (denial_reason(spec(NODE, *JOINING), request("system:node:c", hosts=("c",)), NODES) or "")
     assert (
-        objection(spec("kubernetes.io/kube-apiserver-client", *JOINING), request("admin", "system:masters"), NODES)
+        denial_reason(spec("kubernetes.io/kube-apiserver-client", *JOINING), request("admin", "system:masters"), NODES)
         is None
     )
-    assert objection(spec(NODE, *JOINING), request("admin"), NODES) is None
+    assert denial_reason(spec(NODE, *JOINING), request("admin"), NODES) is None
 
 
 @pytest.mark.parametrize(
@@ -76,14 +78,14 @@ def test_nobody_gets_rights_beside_those_of_a_node() -> None:
 )
 def test_a_node_answers_at_its_own_addresses(hosts: tuple[str, ...], why: str) -> None:
     asked = request("system:node:c", hosts=hosts)
-    assert objection(spec(SERVING, "system:node:c", "system:nodes"), asked, NODES, ["10.96.0.1"]) == why
-    assert "may not serve" in (objection(spec(SERVING, *JOINING), asked, NODES) or "")
+    assert denial_reason(spec(SERVING, "system:node:c", "system:nodes"), asked, NODES, ["10.96.0.1"]) == why
+    assert "may not serve" in (denial_reason(spec(SERVING, *JOINING), asked, NODES) or "")
 
 
 @pytest.mark.parametrize("name", ["kubernetes", "kubernetes.default", "kubernetes.default.svc", "hook.shop.svc"])
 def test_a_node_that_is_called_like_a_service_cannot_answer_for_it(name: str) -> None:
     user = f"system:node:{name}"
-    assert objection(spec(SERVING, user), request(user, hosts=(name,)), NODES) == f"{name} belongs to a service"
+    assert denial_reason(spec(SERVING, user), request(user, hosts=(name,)), NODES) == f"{name} belongs to a service"
 
 
 @pytest.mark.parametrize(
@@ -97,7 +99,7 @@ def test_a_node_that_is_called_like_a_service_cannot_answer_for_it(name: str) ->
 def test_no_signed_certificate_passes_for_that_of_the_local_api_server(
     tmp_path: Path, signer: str, nodes: list[core.Node], use: x509.ObjectIdentifier, hosts: set[str]
 ) -> None:
-    make_pair(tmp_path, "ca")
+    create_self_signed(tmp_path, "ca")
     pem = request("system:node:c", hosts=("c", "localhost", "127.0.0.1")).public_bytes(serialization.Encoding.PEM)
     asked = CertificateSigningRequest(
         spec={"signerName": signer, "request": pem, "usages": ["client auth", "server auth"]},

@@ -57,11 +57,11 @@ def test_the_smallest_volume_that_fits_is_chosen() -> None:
         volume("shared", "1Gi", accessModes=["ReadOnlyMany"]),
         volume("raw", "1Gi", volumeMode="Block"),
     ]
-    chosen = claims.best(claim(), volumes)
+    chosen = claims.best_match(claim(), volumes)
     assert chosen is not None and chosen.metadata.name == "enough"
-    chosen = claims.best(claim(), [*volumes, volume("reserved", "20Gi", **reserved)])
+    chosen = claims.best_match(claim(), [*volumes, volume("reserved", "20Gi", **reserved)])
     assert chosen is not None and chosen.metadata.name == "reserved"
-    assert claims.best(claim(selector={"matchLabels": {"disk": "ssd"}}), volumes) is None
+    assert claims.best_match(claim(selector={"matchLabels": {"disk": "ssd"}}), volumes) is None
 
 
 @pytest.mark.parametrize(

@@ -9,7 +9,7 @@ from collections.abc import Callable
 import pytest
 
 from control.client import Client, WorkQueue, turns
-from control.client.pace import CREDIT_S, VISIT_S, Pace
+from control.client.pace import CREDIT_S, VISIT_S, KeyRateLimiter
 from control.client.shared import SharedInformer
 from control.controllers.controller import Controller, Environment
 from protos.k8s import core_v1_pb2 as core
@@ -129,12 +129,12 @@ async def test_a_key_that_always_comes_back_takes_a_small_share() -> None:
 
 
 def test_pace_charges_work_and_forgets() -> None:
-    pace = Pace()
-    pace.worked("slow", 2.0, now=100.0)
+    pace = KeyRateLimiter()
+    pace.charge_work("slow", 2.0, now=100.0)
     assert pace.wait_s("slow", 100.0) == 2.0 * 5 - CREDIT_S and pace.wait_s("slow", 106.0) == 0
     assert pace.wait_s("other", 100.0) == 0
     for number in range(5000):
-        pace.visited(str(number), 200.0 + number)
+        pace.charge_visit(str(number), 200.0 + number)
     assert len(pace._spent_until) < 2500
 
 

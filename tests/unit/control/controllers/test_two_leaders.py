@@ -5,7 +5,7 @@ from typing import Any
 
 from control.client import Client
 from control.controllers.controller import Environment
-from control.controllers.ranges import RangeController
+from control.controllers.ranges import NodeIPAMController
 from control.controllers.servicelb import ServiceLBController
 from protos.k8s import core_v1_pb2 as core
 from protos.k8s.networking_v1_pb2 import IPAddress
@@ -27,7 +27,7 @@ async def test_no_address_and_no_range_is_given_twice(client: Client, until: Any
         running = []
         for _ in range(2):
             env = Environment(client)
-            every = (ServiceLBController(env, "10.98.0.0/29"), RangeController(env, "10.1.0.0/21"))
+            every = (ServiceLBController(env, "10.98.0.0/29"), NodeIPAMController(env, "10.1.0.0/21"))
             running += [tasks.create_task(each.run()) for each in (env, *every)]
         await asyncio.gather(*(client.create(balanced(number)) for number in range(6)))
         await asyncio.gather(*(client.create(core.Node(metadata={"name": f"n{number}"})) for number in range(8)))

@@ -11,8 +11,8 @@ from control.api import errors, meta
 from control.api.codec import from_json
 from control.apiserver.nodes.relay import kubelet_address
 from control.client import Client
-from control.hollow.main import play
-from control.hollow.runtime import end_of
+from control.hollow.main import simulate
+from control.hollow.runtime import simulated_exit
 from protos.k8s import core_v1_pb2 as core
 from protos.k8s.coordination_v1_pb2 import Lease
 
@@ -39,7 +39,7 @@ def pod(name: str, *command: str, cpu: str = "1", **spec: Any) -> core.Pod:
 )
 def test_a_container_lives_as_long_as_its_manifest_says(policy: str, command: list[str], end: Any) -> None:
     obj = pod("a", *command, restartPolicy=policy)
-    assert end_of(obj, obj.spec.containers[0]) == end
+    assert simulated_exit(obj, obj.spec.containers[0]) == end
 
 
 @pytest.fixture
@@ -50,7 +50,7 @@ def store_kind() -> str:
 @pytest.fixture
 async def hollow(client: Client) -> AsyncIterator[Client]:
     """Two nodes."""
-    task = asyncio.create_task(play(client, 2, 20.0))
+    task = asyncio.create_task(simulate(client, 2, 20.0))
     yield client
     task.cancel()
     with contextlib.suppress(asyncio.CancelledError):

@@ -8,7 +8,7 @@ import pytest
 from control.api.codec import from_yaml_documents
 from control.api.defaults import set_defaults
 from control.api.kinds import by_message
-from control.insight.world import World
+from control.insight.world import ClusterView
 
 NOW_S = 1_700_000_000.0
 
@@ -24,10 +24,10 @@ status:
 
 
 @pytest.fixture
-def make_world() -> Callable[..., World]:
+def make_world() -> Callable[..., ClusterView]:
     """A world with the objects of a text of YAML documents, without the kinds ``hidden``."""
 
-    def make(text: str, hidden: tuple[str, ...] = ()) -> World:
+    def make(text: str, hidden: tuple[str, ...] = ()) -> ClusterView:
         objects = from_yaml_documents(text)
         for number, obj in enumerate(objects):
             set_defaults(obj)
@@ -41,7 +41,7 @@ def make_world() -> Callable[..., World]:
             same = [obj for obj in objects if by_message(obj) == kind]
             return [obj for obj in same if namespace in ("", obj.metadata.namespace)]
 
-        return World(read, NOW_S)
+        return ClusterView(read, NOW_S)
 
     return make
 

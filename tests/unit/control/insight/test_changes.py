@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 
 from control.api.codec import from_yaml_documents
-from control.insight.changes import MOST, changes
+from control.insight.changes import CHANGES_MAX, changes
 
 POD = """
 apiVersion: v1
@@ -59,4 +59,4 @@ def test_values_of_secrets_are_not_shown() -> None:
 def test_many_changes_are_counted() -> None:
     config = "{apiVersion: v1, kind: ConfigMap, metadata: {name: a}, data: {%s}}"
     many = config % ", ".join(f"k{number}: v" for number in range(20))
-    assert changes(load(config % ""), load(many))[MOST:] == [f"and {20 - MOST} more"]
+    assert changes(load(config % ""), load(many))[CHANGES_MAX:] == [f"and {20 - CHANGES_MAX} more"]

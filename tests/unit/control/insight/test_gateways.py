@@ -14,7 +14,7 @@ from control.api.custom.definitions import kinds_of
 from control.api.custom.messages import content_of, set_content
 from control.api.custom.status import accept_names
 from control.api.defaults import set_defaults
-from control.api.events import LISTEN_FAILED, LISTENING, event_about, reference_to
+from control.api.events import LISTEN_FAILED, LISTENING, new_event, reference_to
 from control.api.gateway import names, status
 from control.api.gateway.gateways import resolve_classes, resolve_gateways
 from control.api.gateway.routes import attach_routes
@@ -22,7 +22,7 @@ from control.api.kinds import Kinds
 from control.insight.overview import overview
 from control.insight.tree import tree
 from control.insight.why import why
-from control.insight.world import World
+from control.insight.world import ClusterView
 from ctl.verbs.tree import render
 from protos.k8s.core_v1_pb2 import Service
 from protos.k8s.networking_v1_pb2 import IngressClass
@@ -76,7 +76,7 @@ class Cluster(Objects):
     def update(self, obj: Any, **members: Any) -> None:
         set_content(obj, content_of(obj) | members)
 
-    def world(self, *hidden: tuple[str, str]) -> World:
+    def world(self, *hidden: tuple[str, str]) -> ClusterView:
         """``hidden`` has pairs of plural and namespace."""
 
         def read(kind: Any, namespace: str) -> list[Any] | None:
@@ -87,7 +87,7 @@ class Cluster(Objects):
             ]
             return [obj for obj in objects if namespace in ("", obj.metadata.namespace)]
 
-        return World(read, NOW, self.kinds)
+        return ClusterView(read, NOW, self.kinds)
 
     def why(self, resource: str = ROUTES, key: str = "default/shop", *hidden: tuple[str, str]) -> Any:
         return why(self.get(resource, key), self.world(*hidden))
@@ -95,9 +95,7 @@ class Cluster(Objects):
     def fail_to_listen(self, key: str, address: str, age_s: int) -> None:
         service = self.get("services", key)
         reference = reference_to(service)
-        event = event_about(
-            reference, "Warning", LISTEN_FAILED, f"Cannot listen on {address}: In use", NOW - age_s, "p"
-        )
+        event = new_event(reference, "Warning", LISTEN_FAILED, f"Cannot listen on {address}: In use", NOW - age_s, "p")
         self.by_resource["events"] = {"event": event}
 
 
@@ -249,7 +247,7 @@ def test_a_port_that_has_been_opened_since(host: str, age_s: int, is_problem: bo
     cluster = Cluster(gateway(), route("shop"))
     cluster.fail_to_listen("default/main-knarr", "10.98.0.1:80", 20)
     reference = reference_to(cluster.get("services", "default/main-knarr"))
-    opened = event_about(reference, "Normal", LISTENING, "Listening on 10.98.0.1:80", NOW - age_s, "p")
+    opened = new_event(reference, "Normal", LISTENING, "Listening on 10.98.0.1:80", NOW - age_s, "p")
     opened.source.host = host
     cluster.by_resource["events"]["opened"] = opened
     assert cluster.why().is_problem == is_problem

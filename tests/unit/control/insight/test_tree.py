@@ -3,7 +3,7 @@
 from collections.abc import Callable
 
 from control.insight.tree import tree
-from control.insight.world import World
+from control.insight.world import ClusterView
 from protos.knarr import insight_pb2 as pb
 
 WORLD = """
@@ -50,14 +50,14 @@ def lines(branch: pb.Branch, depth: int = 0) -> list[str]:
     return [own, *(line for child in branch.children for line in lines(child, depth + 1))]
 
 
-def test_a_tree_begins_with_the_topmost_owner(make_world: Callable[..., World]) -> None:
+def test_a_tree_begins_with_the_topmost_owner(make_world: Callable[..., ClusterView]) -> None:
     world = make_world(WORLD)
     expected = ["web 1/1 ready", ". owns web-a 1/1 ready", ".. owns web-a-1 Running"]
     assert lines(tree(world.get("deployments", "default/web"), world, KINDS)) == expected
     assert lines(tree(world.get("pods", "default/web-a-1"), world, KINDS)) == expected
 
 
-def test_the_way_of_a_request(make_world: Callable[..., World]) -> None:
+def test_the_way_of_a_request(make_world: Callable[..., ClusterView]) -> None:
     world = make_world(WORLD)
     assert lines(tree(world.get("ingresses", "default/shop"), world, KINDS)) == [
         "shop",

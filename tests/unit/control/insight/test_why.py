@@ -7,11 +7,11 @@ import pytest
 
 from control.insight.overview import overview
 from control.insight.why import why
-from control.insight.world import ABSENT, Question, World
+from control.insight.world import ABSENT, ClusterView, NodeQuery
 from protos.knarr import insight_pb2 as pb
 from protos.knarr.node_pb2 import Caller, Socket
 
-MakeWorld = Callable[..., World]
+MakeWorld = Callable[..., ClusterView]
 
 POD = """
 ---
@@ -39,7 +39,7 @@ def text_of(response: pb.WhyResponse) -> str:
     )
 
 
-def explain(world: World, plural: str, name: str, **more: Any) -> pb.WhyResponse:
+def explain(world: ClusterView, plural: str, name: str, **more: Any) -> pb.WhyResponse:
     obj = world.get(plural, name)
     assert obj is not None
     return why(obj, world, **more)
@@ -220,7 +220,7 @@ def test_why_explains_the_faults_of_other_kinds(make_world: MakeWorld, plural: s
 # -- what nodes observe -----------------------------------------------------------------------------------------------
 
 RUNS = READY % "True" + ", containerStatuses: [{name: main, ready: true, state: {running: {}}}]"
-SOCKETS, LOG = Question("sockets", "default", "web-1", "main"), Question("log", "default", "web-1", "main")
+SOCKETS, LOG = NodeQuery("sockets", "default", "web-1", "main"), NodeQuery("log", "default", "web-1", "main")
 
 
 @pytest.mark.parametrize(
@@ -248,7 +248,7 @@ def test_callers_are_named_only_by_pods_that_the_user_may_see(make_world: MakeWo
     for hidden, words in [((), "Pod web-1 in default: 5 connections."), (("pods",), "10.0.0.1: 5 connections.")]:
         world = make_world(pod(status=RUNS) + SERVICE % ("app: web", "8080"), hidden)
         callers = [Caller(address="10.0.0.1", connections=number) for number in (2, 3)]
-        world.answers[Question("callers", "default", "web", "")] = callers
+        world.answers[NodeQuery("callers", "default", "web", "")] = callers
         assert words in text_of(explain(world, "services", "default/web"))
 
 

@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from control.kubelet.decisions.admission import rejection, unsupported
+from control.kubelet.decisions.admission import check_supported, rejection
 from control.kubelet.decisions.plan import Eviction, View
 from control.kubelet.decisions.podstatus import pod_status
 
@@ -46,7 +46,7 @@ def test_the_message_has_numbers_and_critical_pods_go_first(pod: Any) -> None:
 
 def test_pods_for_another_system_and_with_unsafe_sysctls_are_rejected(pod: Any) -> None:
     def reason(one: Any, *allowed: str) -> str:
-        return (unsupported(one, allowed) or [""])[0]
+        return (check_supported(one, allowed) or [""])[0]
 
     def setting(name: str) -> Any:
         return pod(securityContext={"sysctls": [{"name": name, "value": "1"}]})

@@ -10,7 +10,7 @@ import aiohttp
 import grpc
 import pytest
 
-from control.api.nodes import is_ours
+from control.api.nodes import runs_knarr_kubelet
 from control.apiserver.nodes.kubelets import log_query, stats_of
 from control.client import Client
 from control.kubelet.api import logfiles, metrics, summary
@@ -126,11 +126,11 @@ def test_the_part_of_a_log_survives_the_way_to_a_kubelet() -> None:
 def test_only_the_version_tells_whose_a_kubelet_is() -> None:
     versions = {"": True, "v1.36.0-knarr": True, "v1.36.2": False, "v1.33.1+k3s1": False}
     for version, expected in versions.items():
-        assert is_ours(core.Node(status={"nodeInfo": {"kubeletVersion": version}})) is expected
+        assert runs_knarr_kubelet(core.Node(status={"nodeInfo": {"kubeletVersion": version}})) is expected
 
 
 def test_usage_is_summed_and_read_back() -> None:
-    machine = summary.Machine("n1", 5.0, 9 * 10**9, 4 * 10**9, (60, 100), (90, 100), None, (("eth0", 1, 2, 3, 4),))
+    machine = summary.HostUsage("n1", 5.0, 9 * 10**9, 4 * 10**9, (60, 100), (90, 100), None, (("eth0", 1, 2, 3, 4),))
     labels = {"io.kubernetes.pod.uid": "u", "io.kubernetes.pod.name": "p", "io.kubernetes.pod.namespace": "n"}
     stats = []
     for number, name in enumerate(("b", "a")):
@@ -140,7 +140,7 @@ def test_usage_is_summed_and_read_back() -> None:
         each.cpu.usage_core_nano_seconds.value = 10**9
         each.memory.working_set_bytes.value = 10 + number
         stats.append(each)
-    measured = summary.Measured(machine, stats, started={"a": 3.5})
+    measured = summary.Measurements(machine, stats, started={"a": 3.5})
     assert summary.samples_of(measured)["a"] == Sample(10**9, 8 * 10**9)
     built = summary.build(measured, {"a": 5, "b": 7, summary.NODE: 11})
     (pod,) = built["pods"]
@@ -163,7 +163,7 @@ async def test_a_full_volume_has_zero_bytes_available(tmp_path: Path, pod: Any) 
     mount_tmpfs(tmp_path, 1 << 16)
     try:
         (tmp_path / "file").write_bytes(bytes(1 << 16))
-        page = metrics.own("n1", workers, await VolumeStats().read(workers))
+        page = metrics.kubelet_metrics("n1", workers, await VolumeStats().read(workers))
     finally:
         unmount(tmp_path)
     labels = '{namespace="default",persistentvolumeclaim="full"}'

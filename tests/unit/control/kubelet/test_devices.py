@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from control.kubelet.allocation.deviceplugins import available, refusal
+from control.kubelet.allocation.deviceplugins import available, registration_error
 from control.kubelet.allocation.devices import cdi_ids
 from protos.deviceplugin.deviceplugin_pb2 import RegisterRequest
 from protos.k8s import core_v1_pb2 as core
@@ -49,4 +49,6 @@ def test_a_plugins_devices_pass_from_init_containers_to_later_ones_but_not_from_
 )
 def test_a_plugin_that_cannot_work_gets_the_reason(change: dict[str, str], says: str) -> None:
     good = {"version": "v1beta1", "resource_name": "example.test/gpu", "endpoint": "gpu.sock"}
-    assert not refusal(RegisterRequest(**good)) and says in refusal(RegisterRequest(**good | change))
+    assert not registration_error(RegisterRequest(**good)) and says in registration_error(
+        RegisterRequest(**good | change)
+    )

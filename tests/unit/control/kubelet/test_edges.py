@@ -14,7 +14,7 @@ from control.api.codec import from_json
 from control.kubelet.api.stats import Sample, rate_nano_cores
 from control.kubelet.cri.images import credentials, pull_policy
 from control.kubelet.node.machine import Machine
-from control.kubelet.node.nodestatus import Identity, RuntimeHealth, health_of, node_status, same_but_heartbeat
+from control.kubelet.node.nodestatus import Identity, RuntimeHealth, equal_ignoring_heartbeat, health_of, node_status
 from control.kubelet.probing.hooks import HookFailed, run_hook
 from control.kubelet.probing.http import Http
 from control.kubelet.probing.probes import Prober, Streak, _grpc_health, port_number
@@ -178,7 +178,7 @@ def test_node_status() -> None:
     assert first.allocatable["example.com/dongle"].string == "4"
     assert first.allocatable["cpu"].string == first.capacity["cpu"].string != "64"
     later = node_status(first, identity, MACHINE, (), health, 1010)
-    assert same_but_heartbeat(first, later) and first != later
+    assert equal_ignoring_heartbeat(first, later) and first != later
     down = node_status(first, identity, MACHINE, (), RuntimeHealth("", "runtime is down"), 1020)
     ready = down.conditions[3]
     assert (ready.status, ready.message, ready.lastTransitionTime.seconds) == ("False", "runtime is down", 1020)

@@ -14,8 +14,8 @@ from hypothesis import strategies as st
 
 from control.kubelet.cri import cgroups
 from control.kubelet.csi.mounter import Mounter
-from control.kubelet.csi.ownership import is_ours
-from control.kubelet.csi.requests import Wanted
+from control.kubelet.csi.ownership import applies_fs_group
+from control.kubelet.csi.requests import VolumeSpec
 from control.kubelet.decisions.config import Inputs, _mounts
 from control.kubelet.decisions.env import ConfigError, Sources
 from control.kubelet.logs.logformat import Assembler, Query, stamp_ns
@@ -25,8 +25,8 @@ from control.kubelet.storage.volumes import (
     Volumes,
     files_of,
     hosts_text,
+    referenced_objects,
     refuse_block_volumes,
-    wanted_objects,
     write_files,
 )
 from knarr.crilog import parse, tail_offset
@@ -63,7 +63,7 @@ def test_kinds_of_volume(tmp_path: Path, pod: Any) -> None:
             {"name": "untyped", "hostPath": {"path": str(tmp_path / "new" / "too")}},
         ]
     )
-    assert wanted_objects(web) == ({"c"}, {"s"})
+    assert referenced_objects(web) == ({"c"}, {"s"})
     sources = Sources({"c": core.ConfigMap(data={"k": "v"})}, {"s": core.Secret(data={"p": b"\0"})})
     paths = Volumes(tmp_path / "pods").mount(web, sources)
     assert (Path(paths["all"]) / "conf/k").read_text() == "v"
@@ -111,7 +111,7 @@ def test_a_token_is_private_if_all_containers_can_still_read_it(
     ("mode", "changes"), [("ReadWriteOnce", True), ("ReadWriteOncePod", True), ("ReadWriteMany", False)]
 )
 def test_the_pods_group_gets_a_drivers_volume_that_only_one_node_uses(mode: str, changes: bool) -> None:
-    assert is_ours(CSIDriver(), Wanted("v", "driver", "handle", fs_type="ext4", modes=[mode])) is changes
+    assert applies_fs_group(CSIDriver(), VolumeSpec("v", "driver", "handle", fs_type="ext4", modes=[mode])) is changes
 
 
 def test_containers_that_start_at_the_same_time_share_a_volume(tmp_path: Path, pod: Any) -> None:
@@ -328,7 +328,7 @@ def test_a_file_mode_of_zero_is_not_the_default(pod: Any, source: dict[str, Any]
 
 def test_objects_of_ephemeral_containers_are_fetched(pod: Any) -> None:
     debugger = {"name": "debug", "image": "i", "envFrom": [{"secretRef": {"name": "s", "optional": True}}]}
-    assert wanted_objects(pod(ephemeralContainers=[debugger])) == (set(), {"s"})
+    assert referenced_objects(pod(ephemeralContainers=[debugger])) == (set(), {"s"})
 
 
 def test_a_pod_with_a_block_volume_does_not_start(pod: Any) -> None:

@@ -7,7 +7,7 @@ import grpc
 import pytest
 
 from control.api import errors, meta
-from control.kubelet.cri.runtime import RuntimeFailed
+from control.kubelet.cri.runtime import RuntimeCallError
 from control.kubelet.node.machine import read_machine
 from control.kubelet.node.nodestatus import RUNTIME_GRACE_S, Identity, NodeReporter
 from protos.cri import runtime_pb2 as cri
@@ -21,7 +21,7 @@ class FakeRuntime:
     def __init__(self) -> None:
         self.up = True
         self.cidrs: list[str] = []
-        self.refusal: RuntimeFailed | None = None
+        self.refusal: RuntimeCallError | None = None
 
     async def call(self, name: str, request: Any) -> Any:
         if name == "ListImages":
@@ -33,7 +33,7 @@ class FakeRuntime:
 
     async def version(self) -> cri.VersionResponse:
         if not self.up:
-            raise RuntimeFailed("Version", grpc.StatusCode.UNAVAILABLE, "connection refused")
+            raise RuntimeCallError("Version", grpc.StatusCode.UNAVAILABLE, "connection refused")
         return cri.VersionResponse(runtime_name="knarr", runtime_version="0.1.0")
 
     async def status(self) -> cri.StatusResponse:
@@ -113,9 +113,9 @@ async def test_a_node_is_not_ready_while_its_runtime_refuses_its_range(tmp_path:
     await reporter._report()
     api.node.spec.podCIDR = "10.1.2.0/24"
     for refusal, message in (
-        (RuntimeFailed("", grpc.StatusCode.UNAVAILABLE, "restarting"), ""),
+        (RuntimeCallError("", grpc.StatusCode.UNAVAILABLE, "restarting"), ""),
         (
-            RuntimeFailed("", grpc.StatusCode.UNKNOWN, "no"),
+            RuntimeCallError("", grpc.StatusCode.UNKNOWN, "no"),
             "the runtime rejected the pod CIDR 10.1.2.0/24: no",
         ),
         (None, ""),

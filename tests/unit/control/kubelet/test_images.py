@@ -5,8 +5,8 @@ from typing import Any, cast
 import grpc
 import pytest
 
-from control.kubelet.cri.images import Backoffs, ImageProblem, Images
-from control.kubelet.cri.runtime import Runtime, RuntimeFailed
+from control.kubelet.cri.images import Backoffs, ImagePullError, Images
+from control.kubelet.cri.runtime import Runtime, RuntimeCallError
 from protos.cri import runtime_pb2 as cri
 from protos.k8s import core_v1_pb2 as core
 
@@ -23,7 +23,7 @@ class Node:
         if name == "ImageStatus":
             return cri.ImageStatusResponse(image=cri.Image(id="sha256:1", size=7) if self.here else None)
         if self.refusal:
-            raise RuntimeFailed(name, grpc.StatusCode.UNKNOWN, self.refusal)
+            raise RuntimeCallError(name, grpc.StatusCode.UNKNOWN, self.refusal)
         self.here, self.now = True, self.now + 2
         return cri.PullImageResponse(image_ref="sha256:1")
 
@@ -34,7 +34,7 @@ async def pull_events(images: Images, policy: str = "", backoffs: Backoffs | Non
     spec = core.Container(image="web:v1", imagePullPolicy=policy)
     try:
         await images.ensure(spec, [], lambda *event: events.append(event), {} if backoffs is None else backoffs)
-    except ImageProblem as problem:
+    except ImagePullError as problem:
         events.append(("", problem.reason, problem.message))
     return events
 

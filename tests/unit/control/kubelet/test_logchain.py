@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from control.kubelet.cri.runtime import RuntimeFailed
+from control.kubelet.cri.runtime import RuntimeCallError
 from control.kubelet.housekeeping.podlogs import link_log, link_name, remove_log, remove_logs
 from control.kubelet.housekeeping.rotator import Rotator, RunningLog, compress
 from control.kubelet.housekeeping.settings import LogPolicy
@@ -79,7 +79,7 @@ class FakeRuntime:
     async def call(self, name: str, request: Any) -> None:
         assert name == "ReopenContainerLog"
         if self.refuses:
-            raise RuntimeFailed(name, SimpleNamespace(name="INTERNAL"), "no")  # type: ignore[arg-type]
+            raise RuntimeCallError(name, SimpleNamespace(name="INTERNAL"), "no")  # type: ignore[arg-type]
         self.path.touch()
 
 

@@ -18,7 +18,7 @@ def test_pods_directories_are_for_root_only(tmp_path: Path) -> None:
 
 def test_the_resolver_is_read_anew_for_each_pod(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     mine, behind = tmp_path / "resolv.conf", tmp_path / "behind"
-    monkeypatch.setattr(resolver, "BEHIND", (behind,))
+    monkeypatch.setattr(resolver, "UPSTREAM_FILES", (behind,))
     parser = argparse.ArgumentParser()
     add_arguments(parser)
     args = parser.parse_args(["--node-name=n", f"--resolv-conf={mine}", "--cluster-dns=10.96.0.10"])

@@ -18,7 +18,7 @@ def test_a_claims_volume_brings_its_options(pod: Any) -> None:
     volume.spec.persistentVolumeSource.nfs.CopyFrom(core.NFSVolumeSource(server="2001:db8::1", path="/data"))
     claim = {"name": "v", "persistentVolumeClaim": {"claimName": "c", "readOnly": True}}
     web = pod(volumes=[claim, {"name": "other", "emptyDir": {}}])
-    assert [*nfs.wanted_mounts(web, {"c": volume})] == [("v", "[2001:db8::1]:/data", ["nfsvers=4.1", "hard", "ro"])]
+    assert [*nfs.nfs_mounts(web, {"c": volume})] == [("v", "[2001:db8::1]:/data", ["nfsvers=4.1", "hard", "ro"])]
 
 
 @pytest.mark.root

@@ -12,7 +12,7 @@ from control.kubelet.decisions.actions import (
     StopContainer,
     StopSandbox,
 )
-from control.kubelet.decisions.plan import Failure, Plan, Probed, View, plan_pod
+from control.kubelet.decisions.plan import Failure, Plan, ProbeState, View, plan_pod
 
 NOTHING = View()
 
@@ -63,7 +63,7 @@ def test_sidecar_starts_first_keeps_running_and_does_not_block(
     assert starts(plan_pod(web, state(sandbox()), NOTHING, now)) == [("side", 0)]
     up = state(sandbox(), container("side", "running"))
     assert starts(plan_pod(web, up, NOTHING, now)) == [("main", 0)]
-    not_started = View(probes={"side-0": Probed(started=False)})
+    not_started = View(probes={"side-0": ProbeState(started=False)})
     assert starts(plan_pod(web, up, not_started, now)) == []
     crashed = state(sandbox(), container("side", "exited", code=1), container("main", "running"))
     assert starts(plan_pod(web, crashed, NOTHING, now)) == [("side", 1)]
@@ -151,7 +151,7 @@ def test_created_but_not_started_container_is_started_not_made_again(
 
 
 def test_failed_probe_stops_the_container(pod: Any, state: Any, sandbox: Any, container: Any, now: float) -> None:
-    view = View(probes={"main-0": Probed(failed="liveness", grace_s=3)})
+    view = View(probes={"main-0": ProbeState(failed="liveness", grace_s=3)})
     plan = plan_pod(pod(), state(sandbox(), container("main", "running")), view, now)
     reason = "Container main failed liveness probe, will be restarted"
     assert plan.actions == (StopContainer("main-0", "main", 3, reason),)
@@ -160,7 +160,10 @@ def test_failed_probe_stops_the_container(pod: Any, state: Any, sandbox: Any, co
 def test_a_forced_deletion_does_not_wait_for_the_stop_of_a_failed_probe(
     pod: Any, state: Any, sandbox: Any, container: Any, now: float
 ) -> None:
-    running, view = state(sandbox(), container("main", "running")), View(probes={"main-0": Probed(failed="liveness")})
+    running, view = (
+        state(sandbox(), container("main", "running")),
+        View(probes={"main-0": ProbeState(failed="liveness")}),
+    )
     (slow,), (forced,) = (plan_pod(web, running, view, now).actions for web in (pod(), None))
     assert slow.key != forced.key
 

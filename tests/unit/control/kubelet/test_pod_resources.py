@@ -10,7 +10,7 @@ from control.kubelet.decisions.admission import rejection
 from control.kubelet.decisions.env import resource_value
 from control.kubelet.decisions.plan import View, plan_pod
 from control.kubelet.decisions.podstatus import pod_status
-from control.kubelet.decisions.resize import Refusal, allotted_pod, grows
+from control.kubelet.decisions.resize import PendingResize, requests_more, with_actual_pod_resources
 from control.kubelet.decisions.state import Limits
 from protos.k8s import core_v1_pb2 as core
 
@@ -103,10 +103,10 @@ def test_a_refused_resize_keeps_what_the_pod_has(
     web = pod(resources=SHARED)
     runtime = state(sandbox(), container("main", "running", limits=Limits(1024, 100_000, 2 * GI)))
     web.status.CopyFrom(pod_status(web, runtime, View(pod_limits=qos.pod_limits_of(web)), now))
-    assert not grows(web)
+    assert not requests_more(web)
     web.spec.resources.requests["cpu"].string = web.spec.resources.limits["cpu"].string = "64"
-    view = View(refusal=Refusal("Infeasible", "too large"))
+    view = View(refusal=PendingResize("Infeasible", "too large"))
     web.status.CopyFrom(pod_status(web, runtime, view, now))
-    assert grows(web) and not plan_pod(web, runtime, view, now).actions
+    assert requests_more(web) and not plan_pod(web, runtime, view, now).actions
     assert web.status.allocatedResources["cpu"].string == "500m"
-    assert qos.pod_limits_of(allotted_pod(web)) == Limits(512, 100_000, 2 * GI)
+    assert qos.pod_limits_of(with_actual_pod_resources(web)) == Limits(512, 100_000, 2 * GI)

@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from control.kubelet.decisions.plan import Failure, Probed, View
+from control.kubelet.decisions.plan import Failure, ProbeState, View
 from control.kubelet.decisions.podstatus import pod_status
 from protos.k8s import core_v1_pb2 as core
 
@@ -39,7 +39,7 @@ def test_running_pod_is_ready(pod: Any, state: Any, sandbox: Any, container: Any
 def test_unready_container_makes_the_pod_unready(
     pod: Any, state: Any, sandbox: Any, container: Any, now: float
 ) -> None:
-    view = View(probes={"main-0": Probed(ready=False)})
+    view = View(probes={"main-0": ProbeState(ready=False)})
     status = pod_status(pod(), state(sandbox(), container("main", "running")), view, now)
     ready = condition(status, "Ready")
     assert (ready.status, ready.reason) == ("False", "ContainersNotReady")

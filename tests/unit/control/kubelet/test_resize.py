@@ -11,10 +11,10 @@ from control.kubelet.decisions.actions import ResizeContainer, StartContainer, S
 from control.kubelet.decisions.admission import resize_refusal
 from control.kubelet.decisions.plan import View, plan_pod
 from control.kubelet.decisions.podstatus import pod_status
-from control.kubelet.decisions.resize import allotted, grows
+from control.kubelet.decisions.resize import requests_more, with_actual_resources
 from control.kubelet.decisions.state import Limits
 from control.kubelet.execute import Executor
-from control.kubelet.services import Subject
+from control.kubelet.services import PodState
 from protos.cri import runtime_pb2 as cri
 from protos.k8s import core_v1_pb2 as core
 
@@ -82,9 +82,9 @@ def test_a_resize_beyond_the_nodes_free_resources_waits(
 ) -> None:
     web, before = pod(sized("1", "1Gi")), runs("1", "1Gi")
     web.status.CopyFrom(pod_status(web, before, View(), now))
-    assert not grows(web)
+    assert not requests_more(web)
     asked(web, cpu="3")
-    assert grows(web)
+    assert requests_more(web)
     offer, other = {"cpu": "4", "memory": "8Gi"}, pod(sized("2", "1Gi"))
     assert resize_refusal(web, [], offer) is None
     deferred = resize_refusal(web, [other], offer)
@@ -99,7 +99,9 @@ def test_a_resize_beyond_the_nodes_free_resources_waits(
     assert (reported.resources.limits["cpu"].string, reported.allocatedResources["cpu"].string) == ("1", "1")
     condition = meta.find_condition(status.conditions, "PodResizePending")
     assert condition is not None and condition.reason == "Deferred" and "cpu" in condition.message
-    assert allotted(web, web.spec.containers[0]).resources.limits["cpu"].string == "1", "if it restarts meanwhile"
+    assert with_actual_resources(web, web.spec.containers[0]).resources.limits["cpu"].string == "1", (
+        "if it restarts meanwhile"
+    )
     assert any(isinstance(action, StartContainer) for action in plan_pod(web, state(sandbox()), view, now).actions)
 
 
@@ -113,7 +115,7 @@ async def test_the_runtime_gets_the_new_limits_unless_the_memory_is_in_use() -> 
         return answer
 
     services: Any = SimpleNamespace(runtime=SimpleNamespace(call=call))
-    executor = Executor(Subject(services, "u1"))
+    executor = Executor(PodState(services, "u1"))
     await executor.execute(ResizeContainer("main-0", "main", Limits(512, 50_000, 200 << 20)))
     change = calls[-1].linux
     assert (change.cpu_shares, change.cpu_quota, change.memory_limit_in_bytes) == (512, 50_000, 200 << 20)

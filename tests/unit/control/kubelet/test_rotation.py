@@ -14,7 +14,7 @@ from control.api import nodecertificates
 from control.client import Client, errors
 from control.controllers.certificates import CertificateController
 from control.controllers.controller import Environment
-from control.kubelet.node.rotation import Own, run_rotation
+from control.kubelet.node.rotation import NodeCertificate, run_rotation
 from protos.k8s import core_v1_pb2 as core
 
 
@@ -23,16 +23,16 @@ def store_kind() -> str:
     return "etcd"
 
 
-def write(directory: Path, age: datetime.timedelta) -> Own:
+def write(directory: Path, age: datetime.timedelta) -> NodeCertificate:
     """A certificate of ``age`` that is valid for ten hours."""
-    key, begin = nodecertificates.make_key(), datetime.datetime.now(datetime.UTC) - age
+    key, begin = nodecertificates.generate_key(), datetime.datetime.now(datetime.UTC) - age
     name = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, "system:node:n")])
     builder = (
         x509.CertificateBuilder().subject_name(name).issuer_name(name).public_key(key.public_key())
         .serial_number(1).not_valid_before(begin).not_valid_after(begin + datetime.timedelta(hours=10))
         .sign(key, hashes.SHA256())
     )  # fmt: skip
-    own = Own(directory / "n.crt", directory / "n.key", nodecertificates.CLIENT)
+    own = NodeCertificate(directory / "n.crt", directory / "n.key", nodecertificates.CLIENT)
     own.cert.write_bytes(builder.public_bytes(serialization.Encoding.PEM))
     own.key.write_bytes(nodecertificates.to_pem(key))
     return own

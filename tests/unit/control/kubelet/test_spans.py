@@ -2,7 +2,7 @@
 
 import pytest
 
-from control.kubelet.cri.spans import MOST, Spans, pod_uid
+from control.kubelet.cri.spans import CALLS_MAX, Spans, pod_uid
 from protos.cri import runtime_pb2 as cri
 
 UID = "feea23af-dfd2-4f92-be2c-29e10d17692d"
@@ -28,8 +28,8 @@ def test_calls_for_a_pod_are_remembered() -> None:
 
 def test_old_calls_make_room() -> None:
     spans, token = Spans(), pod_uid.set("static")  # no trace id
-    for _ in range(MOST + 1):
+    for _ in range(CALLS_MAX + 1):
         with spans.measured("RemoveContainer", cri.RemoveContainerRequest()) as metadata:
             assert not metadata
-    assert len(spans.of("static")) == MOST
+    assert len(spans.of("static")) == CALLS_MAX
     pod_uid.reset(token)

@@ -9,7 +9,7 @@ import pytest
 
 from control.kubelet.decisions.plan import Eviction, View, plan_pod
 from control.kubelet.execute import Executor
-from control.kubelet.services import Subject
+from control.kubelet.services import PodState
 from protos.cri import runtime_pb2 as cri
 
 
@@ -34,7 +34,7 @@ async def test_hooks_run_first_and_sidecars_stop_last_in_reverse_order(
     services: Any = SimpleNamespace(runtime=SimpleNamespace(call=call), recorder=recorder, now=time.time, http=None)
     sidecars = sidecar("first"), sidecar("second")
     web = pod(init=sidecars, restartPolicy="Never", deleting=30 if cause == "deleted" else None)
-    subject = Subject(services, "u1")
+    subject = PodState(services, "u1")
     subject.accept(web)
     main = container("main", "exited" if cause == "completed" else "running")
     runtime = state(sandbox(), container("first", "running"), container("second", "running"), main)

@@ -4,13 +4,13 @@ from pathlib import Path
 
 import pytest
 
-from control.kubelet.allocation.userns import FIRSTS, RECORD, allocate, free_range, namespace_of
+from control.kubelet.allocation.userns import RANGE_STARTS, RECORD, allocate, free_range, namespace_of
 
 
 def test_the_last_free_range_is_found_from_any_start() -> None:
-    assert {free_range(uid, set(FIRSTS[1:])) for uid in "abc"} == {FIRSTS[0]}
+    assert {free_range(uid, set(RANGE_STARTS[1:])) for uid in "abc"} == {RANGE_STARTS[0]}
     with pytest.raises(OSError, match="all 5000 ranges"):
-        free_range("a", set(FIRSTS))
+        free_range("a", set(RANGE_STARTS))
 
 
 def test_a_recorded_range_is_kept_and_given_to_no_other_pod(tmp_path: Path) -> None:

@@ -8,7 +8,7 @@ from typing import Any
 from control.kubelet.decisions.actions import RemoveContainer, StartContainer
 from control.kubelet.decisions.config import Node
 from control.kubelet.execute import Executor
-from control.kubelet.services import Subject
+from control.kubelet.services import PodState
 from control.kubelet.storage.volumes import Volumes
 from control.kubelet.worker import PodWorker
 
@@ -42,7 +42,7 @@ async def test_a_removed_containers_log_goes_even_if_the_pod_is_observed_meanwhi
 
     runtime = SimpleNamespace(call=call, forget=lambda ids: None)
     services: Any = SimpleNamespace(runtime=runtime, node=Node("node", log_root=str(tmp_path / "pods")))
-    subject = Subject(services, "u1")
+    subject = PodState(services, "u1")
     subject.runtime = state(container("main", "exited", log_path=str(log)))
     await Executor(subject).execute(RemoveContainer("main-0"))
     assert not log.exists()

@@ -8,7 +8,7 @@ import pytest
 from control.api import semver
 from control.api.codec import from_json
 from control.scheduler.devices.allocation import CannotAllocate, allocate
-from control.scheduler.devices.claimed import Claimed
+from control.scheduler.devices.claimed import PodClaims
 from control.scheduler.devices.inventory import inventory_of
 from control.scheduler.devices.selection import SelectorFailed
 from protos.k8s import resource_v1_pb2 as resource
@@ -137,7 +137,7 @@ def test_only_devices_of_complete_and_reachable_pools_are_allocated(chosen: Any)
 
 def test_an_allocation_describes_its_devices_and_ties_the_claim_to_their_node() -> None:
     settings = [{"requests": ["one"], "opaque": {"driver": GPU, "parameters": {"fast": True}}}]
-    wanted = Claimed(
+    wanted = PodClaims(
         wanted=[claim(request(), config=settings)], inventory=inventory_of([slice_(gpu("a"))]), classes=gpus
     )
     assert wanted.refusal({}, "n2") == "cannot allocate all claims"
@@ -147,7 +147,7 @@ def test_an_allocation_describes_its_devices_and_ties_the_claim_to_their_node() 
     assert [each.source for each in allocation.devices.config] == ["FromClaim"]
     had = claim(request())
     had.status.allocation.CopyFrom(allocation)
-    assert [Claimed(allocated=[had]).refusal({}, node) for node in ("n1", "n2")] == [
+    assert [PodClaims(allocated=[had]).refusal({}, node) for node in ("n1", "n2")] == [
         "",
         "resourceclaim not available on the node",
     ]

@@ -7,7 +7,7 @@ import pytest
 
 from control.api.codec import from_json
 from control.scheduler.cache import Cache
-from control.scheduler.decision import surroundings
+from control.scheduler.decision import inter_pod_constraints
 from control.scheduler.neighbours import NO_NEIGHBOURS, Host, Neighbours, Placed, depends_on_others, neighbours_of
 from protos.k8s import core_v1_pb2 as core
 
@@ -155,7 +155,7 @@ def test_spread_counts_only_eligible_nodes(
     web.metadata.labels["revision"] = "2"
     web.spec.nodeSelector.update(selector)
     web.spec.tolerations.add(key="tolerated", operator="Exists")
-    neighbours = surroundings(web, cache.nodes(), running.get, lambda name: {})
+    neighbours = inter_pod_constraints(web, cache.nodes(), running.get, lambda name: {})
     assert "".join(zone for zone in "ab" if not neighbours.refusal({ZONE: zone})) == expected
 
 

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from cri_runtime.build.agent import forwarded
+from cri_runtime.build.agent import forward_agent
 
 
 async def upper(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -22,7 +22,7 @@ async def test_the_forwarded_agent_relays_data_both_ways(tmp_path: Path) -> None
     folder.mkdir()
     server = await asyncio.start_unix_server(upper, str(tmp_path / "a"))
     async with server:
-        async with forwarded(tmp_path / "a", folder, 0o640, (os.getuid(), os.getgid())) as place:
+        async with forward_agent(tmp_path / "a", folder, 0o640, (os.getuid(), os.getgid())) as place:
             assert stat.S_IMODE(place.stat().st_mode) == 0o640
             (tmp_path / "short").symlink_to(folder)
             reader, writer = await asyncio.open_unix_connection(str(tmp_path / "short" / "agent"))
@@ -41,7 +41,7 @@ async def test_the_forwarded_agent_relays_data_both_ways(tmp_path: Path) -> None
 
 
 async def test_an_agent_that_is_gone_ends_the_connection(tmp_path: Path) -> None:
-    async with forwarded(tmp_path / "nobody", tmp_path, 0o600, (os.getuid(), os.getgid())) as place:
+    async with forward_agent(tmp_path / "nobody", tmp_path, 0o600, (os.getuid(), os.getgid())) as place:
         reader, writer = await asyncio.open_unix_connection(str(place))
         assert await reader.read() == b""
         writer.close()

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from cri_runtime.build.attributes import TABLE, Asked, Attributes, Existing, Part, attributes
+from cri_runtime.build.attributes import TABLE, Attributes, CopyFlags, EntryRole, Existing, attributes
 from cri_runtime.build.execute import Builder, BuildRequest
 from cri_runtime.images.store import ImageStore
 
@@ -151,12 +151,12 @@ async def test_copied_files_get_the_expected_mode_owner_and_time(
 
 
 def test_the_table_has_a_rule_for_every_part() -> None:
-    assert {*TABLE} == {*Part}
+    assert {*TABLE} == {*EntryRole}
 
 
-@pytest.mark.parametrize("part", Part)
-def test_an_existing_directory_keeps_or_takes_attributes_as_the_table_says(part: Part) -> None:
-    asked, source, there = Asked((5, 6), "0700", 9), Attributes(1, 2, 0o711, 3), Attributes(7, 8, 0o750, 4)
+@pytest.mark.parametrize("part", EntryRole)
+def test_an_existing_directory_keeps_or_takes_attributes_as_the_table_says(part: EntryRole) -> None:
+    asked, source, there = CopyFlags((5, 6), "0700", 9), Attributes(1, 2, 0o711, 3), Attributes(7, 8, 0o750, 4)
     new = attributes(part, asked, source, None, is_dir=True)
     expected = {Existing.STAYS: there, Existing.TAKES_MODE: Attributes(7, 8, 0o711, 4), Existing.TAKES_ALL: new}
     assert attributes(part, asked, source, there, is_dir=True) == expected[TABLE[part].existing]

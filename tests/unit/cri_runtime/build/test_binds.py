@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from cri_runtime.build.binds import MOUNTS, make_binds, unmount_below
-from cri_runtime.build.mounts import Bound
+from cri_runtime.build.mounts import MountSource
 
 pytestmark = [pytest.mark.root, pytest.mark.skipif(os.geteuid() != 0, reason="needs root")]
 
@@ -16,7 +16,11 @@ def test_the_files_that_a_command_writes_lie_on_disk_and_its_secrets_do_not(tmp_
     for directory in (layer, home, state):
         directory.mkdir()
     try:
-        wanted = [Bound("/src", layers=(layer,)), Bound("/key", content=b"k"), Bound("/tool", content=b"k", mode=0o700)]
+        wanted = [
+            MountSource("/src", layers=(layer,)),
+            MountSource("/key", content=b"k"),
+            MountSource("/tool", content=b"k", mode=0o700),
+        ]
         context, secret, program = make_binds(wanted, home, state)
         Path(context["source"], "written").write_text("much")
         assert [path.name for path in home.rglob("written")] == ["written"]

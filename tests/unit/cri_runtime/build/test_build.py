@@ -16,7 +16,7 @@ import pytest
 from cri_runtime.build import execute
 from cri_runtime.build.errors import BuildError, DockerfileError, StepFailed
 from cri_runtime.build.execute import Builder, BuildRequest, login_for
-from cri_runtime.build.runner import Ran
+from cri_runtime.build.runner import RunResult
 from cri_runtime.images.errors import InvalidReference, UnsafeLayer
 from cri_runtime.images.hosts import Auth
 from cri_runtime.images.manifest import Index, Manifest, Platform, parse_config, parse_document
@@ -488,10 +488,10 @@ async def test_a_command_is_done_anew_with_another_network_or_secret(
 
     class Imitation:
         @asynccontextmanager
-        async def run(self, action: Any, *_: Any) -> AsyncIterator[Ran]:
+        async def run(self, action: Any, *_: Any) -> AsyncIterator[RunResult]:
             done.append(action.network)
             (upper := tmp_path / f"upper{len(done)}").mkdir()
-            yield Ran(0, upper)
+            yield RunResult(0, upper)
 
     builder.runner = Imitation()
     secrets = "--mount=type=secret,id={},env=A --mount=type=secret,id=b,env=B"

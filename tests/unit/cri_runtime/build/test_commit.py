@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from cri_runtime.build.commit import changed
+from cri_runtime.build.commit import apply_changes
 from cri_runtime.images.errors import ImageInputError
 from cri_runtime.images.manifest import ImageConfig
 
@@ -31,16 +31,16 @@ BASE = ImageConfig(env=("A=1", "B=1"), labels={"k": "v"}, cmd=("sh",))
     ],
 )
 def test_a_change_has_the_effect_of_its_instruction(line: str, change: dict[str, Any]) -> None:
-    assert changed(BASE, [line]) == replace(BASE, **change)
+    assert apply_changes(BASE, [line]) == replace(BASE, **change)
 
 
 @pytest.mark.parametrize("line", ["RUN true", "USER a\nRUN true"])
 def test_other_instructions_need_a_build(line: str) -> None:
     with pytest.raises(ImageInputError, match="RUN is not a valid change command"):
-        changed(BASE, [line])
+        apply_changes(BASE, [line])
 
 
 @pytest.mark.parametrize("line", ["ENV", "CMD", "LABEL a='b", "EXPOSE web"])
 def test_an_invalid_instruction_is_refused(line: str) -> None:
     with pytest.raises(ImageInputError, match=r"^--change [^:]*: (?!Dockerfile)"):
-        changed(BASE, [line])
+        apply_changes(BASE, [line])

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from cri_runtime.build.attributes import Asked
+from cri_runtime.build.attributes import CopyFlags
 from cri_runtime.build.copy import Source, plan_copy
 from cri_runtime.build.errors import StepFailed
 from cri_runtime.build.fingerprint import fingerprint
@@ -20,7 +20,9 @@ def action(*sources: str, target: str = "/app/", **more: object) -> CopyFiles:
 
 
 def plan(context: Tree, stage: Tree, wanted: CopyFiles) -> Items:
-    return plan_copy(wanted, Source(Stack([context]), "the build context", False), Stack([stage]), Asked(None, None, 0))
+    return plan_copy(
+        wanted, Source(Stack([context]), "the build context", False), Stack([stage]), CopyFlags(None, None, 0)
+    )
 
 
 def make(root: Path, folders: int) -> Path:

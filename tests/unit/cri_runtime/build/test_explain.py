@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from cri_runtime.build.explain import why
+from cri_runtime.build.explain import explain_miss
 
 
 @pytest.mark.parametrize(
@@ -20,7 +20,7 @@ from cri_runtime.build.explain import why
     ],
 )
 def test_reasons(before: dict[str, str], now: dict[str, str], reason: str) -> None:
-    assert why(before, now).startswith(reason)
+    assert explain_miss(before, now).startswith(reason)
 
 
 async def test_a_build_says_why(build: Any) -> None:

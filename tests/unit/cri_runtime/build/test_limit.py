@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from cri_runtime.build.execute import Builder
-from cri_runtime.build.limit import Entry, surplus
+from cri_runtime.build.limit import Entry, select_evictions
 from cri_runtime.build.mounts import RunMount
 from cri_runtime.images.store import ImageStore
 
@@ -25,7 +25,7 @@ def context(seed: int) -> dict[str, bytes]:
 )
 def test_the_least_recently_used_entries_are_the_surplus(sizes: list[int], removed: str) -> None:
     entries = [Entry(used_s, str(used_s), size) for used_s, size in enumerate(sizes)]
-    assert surplus(entries, 10) == set(removed)
+    assert select_evictions(entries, 10) == set(removed)
 
 
 @pytest.mark.root

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from cri_runtime.build.errors import StepFailed
-from cri_runtime.build.runner import Output, Ran
+from cri_runtime.build.runner import Output, RunResult
 from cri_runtime.build.state import RunCommand
 
 
@@ -26,11 +26,11 @@ class Meeting:
     @asynccontextmanager
     async def run(
         self, command: RunCommand, lower: Sequence[Path], output: Output, mounts: Sequence[Any] = ()
-    ) -> AsyncIterator[Ran]:
+    ) -> AsyncIterator[RunResult]:
         """Wait for the others; ``fail`` fails as soon as somebody waits."""
         if command.argv[-1] == "fail":
             await self.waited_for.wait()
-            yield Ran(7, self.upper)
+            yield RunResult(7, self.upper)
             return
         try:
             self.waited_for.set()
@@ -38,7 +38,7 @@ class Meeting:
         except asyncio.CancelledError:
             self.cancelled += 1
             raise
-        yield Ran(0, self.upper)
+        yield RunResult(0, self.upper)
 
 
 async def test_stages_run_at_once(build: Any, builder: Any, tmp_path: Path) -> None:

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from cri_runtime.build.context.remote import download, inside, is_repository, is_url
+from cri_runtime.build.context.remote import download, is_repository, is_url, resolve_subdirectory
 from cri_runtime.build.errors import BuildError
 from ctl.image.build import _open_context
 from ctl.image.contract import pb
@@ -86,6 +86,6 @@ def test_a_failed_download_is_reported(site: str) -> None:
 def test_no_link_leads_out_of_a_repository(tmp_path: Path) -> None:
     (tmp_path / "r/in").mkdir(parents=True)
     (tmp_path / "r/out").symlink_to(tmp_path)
-    assert inside(tmp_path / "r", "in") == (tmp_path / "r/in").resolve()
+    assert resolve_subdirectory(tmp_path / "r", "in") == (tmp_path / "r/in").resolve()
     with pytest.raises(BuildError, match='no directory "out"'):
-        inside(tmp_path / "r", "out")
+        resolve_subdirectory(tmp_path / "r", "out")

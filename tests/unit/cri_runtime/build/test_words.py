@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from cri_runtime.build.matching import excluded
+from cri_runtime.build.matching import is_excluded
 from cri_runtime.build.words import WordError, expand, expand_only, split_words
 
 VARS = {"foo": "bar", "empty": "", "path": "/a/b/c.tar.gz", "s": "foofoo"}
@@ -114,7 +114,7 @@ def test_expansion_always_ends(text: str) -> None:
     ],
 )
 def test_exclusion(path: str, patterns: list[str], out: bool) -> None:
-    assert excluded(tuple(path.split("/")), patterns) is out
+    assert is_excluded(tuple(path.split("/")), patterns) is out
 
 
 def test_a_pattern_of_many_stars_is_matched_at_once() -> None:

@@ -2,7 +2,7 @@
 
 import pytest
 
-from cri_runtime.engine.build.cache import Pruning
+from cri_runtime.engine.build.cache import PruneOptions
 from protos.knarr.images_pb2 import CacheEntry
 
 ENTRIES = [
@@ -16,17 +16,17 @@ ENTRIES = [
 @pytest.mark.parametrize(
     ("pruning", "removed"),
     [
-        (Pruning(), "old mount new"),
-        (Pruning(everything=True), "shared old mount new"),
-        (Pruning(before_s=2), "old mount"),
-        (Pruning(ids=["ne"]), "new"),
-        (Pruning(types=["exec.cachemount"]), "mount"),
-        (Pruning(reserved_bytes=20), "old"),
-        (Pruning(used_bytes_max=15), "old mount"),
-        (Pruning(free_bytes_min=100), ""),
-        (Pruning(free_bytes_min=105), "old"),
-        (Pruning(free_bytes_min=1000, reserved_bytes=10), "old mount"),
+        (PruneOptions(), "old mount new"),
+        (PruneOptions(everything=True), "shared old mount new"),
+        (PruneOptions(before_s=2), "old mount"),
+        (PruneOptions(ids=["ne"]), "new"),
+        (PruneOptions(types=["exec.cachemount"]), "mount"),
+        (PruneOptions(reserved_bytes=20), "old"),
+        (PruneOptions(used_bytes_max=15), "old mount"),
+        (PruneOptions(free_bytes_min=100), ""),
+        (PruneOptions(free_bytes_min=105), "old"),
+        (PruneOptions(free_bytes_min=1000, reserved_bytes=10), "old mount"),
     ],
 )
-def test_the_least_recently_used_entries_go_until_the_limits_are_met(pruning: Pruning, removed: str) -> None:
+def test_the_least_recently_used_entries_go_until_the_limits_are_met(pruning: PruneOptions, removed: str) -> None:
     assert [entry.id for entry in pruning.choose(ENTRIES, free_bytes=100)] == removed.split()

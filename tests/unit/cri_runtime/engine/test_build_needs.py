@@ -5,14 +5,14 @@ import pytest
 from cri_runtime.build import parser
 from cri_runtime.build.instructions import read
 from cri_runtime.build.plan import plan_build
-from cri_runtime.engine.build.buildkit.needs import EVERYTHING, Needs
+from cri_runtime.engine.build.buildkit.needs import EVERYTHING, BuildInputs
 from cri_runtime.images.manifest import ImageConfig
 
 BASES = {"base": ImageConfig(env=("DIR=src",)), "hooked": ImageConfig(on_build=("COPY hook /",))}
 
 
-def needs_of(text: str, **args: str) -> Needs:
-    needs = Needs()
+def needs_of(text: str, **args: str) -> BuildInputs:
+    needs = BuildInputs()
     needs.add(plan_build(read(parser.parse(text.encode())), args), BASES, args, "\\")
     return needs
 

@@ -6,8 +6,8 @@ import random
 import pytest
 
 from cri_runtime.engine.containers import names, record, restarts, settings, takeover, translate
-from cri_runtime.engine.containers.lifecycle import start_failure
-from cri_runtime.engine.containers.mounts import wanted_mounts
+from cri_runtime.engine.containers.lifecycle import translate_start_error
+from cri_runtime.engine.containers.mounts import requested_mounts
 from cri_runtime.engine.containers.record import Container, Mount, Port, State
 from cri_runtime.engine.errors import BadRequest, Conflict
 from cri_runtime.engine.shapes import conform
@@ -41,18 +41,20 @@ def container_of(folder, config=None, **host):
     ],
 )
 def test_the_command_comes_from_request_and_image_as_in_docker(given, command):
-    config = settings.completed(config_of(**given), IMAGE, "id")
+    config = settings.merge_image_config(config_of(**given), IMAGE, "id")
     assert (config["Entrypoint"], config["Cmd"]) == command
 
 
 def test_a_container_without_a_command_is_refused():
     with pytest.raises(BadRequest, match="no command specified"):
-        settings.completed(config_of(Entrypoint=[""]), IMAGE, "id")
+        settings.merge_image_config(config_of(Entrypoint=[""]), IMAGE, "id")
 
 
 def test_variables_labels_and_health_checks_are_merged_with_the_images():
     image = {**IMAGE, "Healthcheck": {"Test": ["CMD", "true"], "Interval": 5 * S}}
-    config = settings.completed(config_of(Env=["A=own"], Labels={"x": "y"}, Healthcheck={"Interval": S}), image, "id")
+    config = settings.merge_image_config(
+        config_of(Env=["A=own"], Labels={"x": "y"}, Healthcheck={"Interval": S}), image, "id"
+    )
     assert (config["Env"], config["Labels"]) == (["A=own", "B=image"], {"from": "image", "x": "y"})
     assert (config["Healthcheck"]["Test"], config["Healthcheck"]["Interval"]) == (["CMD", "true"], S)
 
@@ -86,7 +88,7 @@ def test_own_mounts_come_before_those_of_other_containers_and_of_the_image(tmp_p
     other = container_of(tmp_path)
     other.mounts = [Mount("volume", "/a", "/v/theirs", name="theirs"), Mount("volume", "/b", "/v/b", name="b")]
     host = host_of(Binds=["own:/a/:ro"], Tmpfs={"/t": "size=1m"}, VolumesFrom=["other:ro"])
-    wanted = wanted_mounts(config_of(Volumes={"/b": {}, "/c": {}}), host, lambda name: other)
+    wanted = requested_mounts(config_of(Volumes={"/b": {}, "/c": {}}), host, lambda name: other)
     assert [(each.mount.target, each.mount.name, each.mount.readonly) for each in wanted] == [
         ("/a", "own", True),
         ("/t", "", False),
@@ -110,7 +112,7 @@ def test_own_mounts_come_before_those_of_other_containers_and_of_the_image(tmp_p
 )
 def test_an_invalid_mount_is_refused(fields, words):
     with pytest.raises(BadRequest, match=words):
-        wanted_mounts(config_of(), host_of(**fields), None)
+        requested_mounts(config_of(), host_of(**fields), None)
 
 
 @pytest.mark.parametrize(
@@ -127,7 +129,7 @@ def test_gpus_are_cdi_devices(request_, devices):
 
 def test_a_label_cannot_make_a_container_pass_for_a_kubelets_pod(tmp_path):
     container = container_of(tmp_path, {"Labels": {"io.kubernetes.pod.uid": "1", "a": "b"}})
-    labels = translate.sandbox_config(container, 0, translate.Wiring()).labels
+    labels = translate.sandbox_config(container, 0, translate.SandboxConnections()).labels
     assert labels["a"] == "b" and "io.kubernetes.pod.uid" not in labels
 
 
@@ -173,7 +175,7 @@ def test_names_are_checked_and_random_ones_are_free():
     ],
 )
 def test_a_failed_start_has_the_words_by_which_clients_choose_their_exit_code(text, code, words):
-    said, exit_code = start_failure(text, "x")
+    said, exit_code = translate_start_error(text, "x")
     assert exit_code == code and words in said
 
 
@@ -209,10 +211,10 @@ def test_a_container_of_the_command_line_is_taken_over_with_its_later_changes(tm
     assert container.host["PortBindings"] == {"80/tcp": [{"HostIp": "", "HostPort": "8080"}]}
     assert container.mounts == [Mount("volume", "/data", "/v/d/_data", name="d", is_kept=True)]
     assert container.state == State(restarts=2, delay_ms=400, ports=[Port(80, 8080)])
-    config = translate.container_config(container, 1, translate.Wiring(), [], [])
+    config = translate.container_config(container, 1, translate.SandboxConnections(), [], [])
     assert config.annotations["dev.knarr/ulimits"] == "nofile=1:2" and config.stop_signal
 
 
 def test_a_relative_volume_of_an_image_is_below_the_root():
-    mounts = wanted_mounts(config_of(Volumes={"data": {}, "./data/": {}}), host_of(), None)
+    mounts = requested_mounts(config_of(Volumes={"data": {}, "./data/": {}}), host_of(), None)
     assert [request.mount.target for request in mounts] == ["/data"]

@@ -4,19 +4,19 @@ from typing import Any
 
 import pytest
 
-from cri_runtime.engine.containers.health import SECOND, Check
+from cri_runtime.engine.containers.health import SECOND, HealthCheck
 
 
-def check_of(shell: list[str] | None = None, **given: Any) -> Check | None:
+def check_of(shell: list[str] | None = None, **given: Any) -> HealthCheck | None:
     zero = dict.fromkeys(("Interval", "Timeout", "StartPeriod", "StartInterval", "Retries"), 0)
-    return Check.of({"Shell": shell, "Healthcheck": {"Test": ["CMD-SHELL", "a b"], **zero, **given}})
+    return HealthCheck.of({"Shell": shell, "Healthcheck": {"Test": ["CMD-SHELL", "a b"], **zero, **given}})
 
 
 def test_a_check_has_dockers_defaults_and_the_images_shell() -> None:
-    assert check_of() == Check(["/bin/sh", "-c", "a b"], 30 * SECOND, 30 * SECOND, 0, 5 * SECOND, 3)
+    assert check_of() == HealthCheck(["/bin/sh", "-c", "a b"], 30 * SECOND, 30 * SECOND, 0, 5 * SECOND, 3)
     assert check_of(["bash", "-ec"]).command == ["bash", "-ec", "a b"]
     assert check_of(Test=["CMD", "a", "b"]).command == ["a", "b"]
-    assert check_of(Test=["NONE"]) is check_of(Test=None) is Check.of({"Healthcheck": None}) is None
+    assert check_of(Test=["NONE"]) is check_of(Test=None) is HealthCheck.of({"Healthcheck": None}) is None
 
 
 def test_the_start_interval_applies_until_the_first_success_or_the_periods_end() -> None:
@@ -38,5 +38,5 @@ def test_the_start_interval_applies_until_the_first_success_or_the_periods_end()
 def test_failures_in_a_row_make_a_container_unhealthy(codes: list[int], period: int, status: str, streak: int) -> None:
     check, health = check_of(Retries=2, StartPeriod=period), {"Status": "starting", "FailingStreak": 0, "Log": []}
     for age, code in enumerate(codes):
-        health = check.judge(health, {"ExitCode": code}, age)
+        health = check.apply_result(health, {"ExitCode": code}, age)
     assert health == {"Status": status, "FailingStreak": streak, "Log": [{"ExitCode": code} for code in codes[-5:]]}

@@ -19,7 +19,7 @@ ID = "0123456789ab" * 5 + "cdef"
 
 def define(*config: dict[str, Any], **request: Any) -> definition.Network:
     body = {"Name": "app", "IPAM": {"Config": [*config]}, **request}
-    return definition.define(conform(body, definition.REQUEST), ID, 0)
+    return definition.from_request(conform(body, definition.REQUEST), ID, 0)
 
 
 def container(given: dict[str, Any] | None = None, config: dict[str, Any] | None = None, **host: Any) -> Container:
@@ -93,7 +93,7 @@ def test_default_subnets_avoid_those_in_use() -> None:
     ],
 )
 def test_the_network_of_the_mode_comes_first(mode: str, given: dict[str, Any], names: list[str]) -> None:
-    assert [*endpoints.completed(container(given, NetworkMode=mode))] == names
+    assert [*endpoints.normalize(container(given, NetworkMode=mode))] == names
 
 
 @pytest.mark.parametrize(
@@ -149,7 +149,7 @@ def test_an_extra_host_may_have_an_ipv6_address() -> None:
 def test_ports_without_a_choice_come_first_and_both_wildcards_are_one() -> None:
     both = [{"HostIp": ip, "HostPort": "8000"} for ip in ("0.0.0.0", "::")]
     host = {"PortBindings": {"80": [{"HostPort": "8000-8001"}], "81/tcp": both}, "PublishAllPorts": True}
-    assert ports.wanted({"ExposedPorts": {"80/tcp": {}, "53/udp": {}}}, host, "127.0.0.1") == [
+    assert ports.requested_ports({"ExposedPorts": {"80/tcp": {}, "53/udp": {}}}, host, "127.0.0.1") == [
         (Port(81, 0), range(8000, 8001)),
         (Port(80, 0, "127.0.0.1"), range(8000, 8002)),
         (Port(53, 0, "127.0.0.1", "udp"), range(0)),
@@ -159,7 +159,7 @@ def test_ports_without_a_choice_come_first_and_both_wildcards_are_one() -> None:
 @pytest.mark.parametrize("binding", [{"HostPort": "65536"}, {"HostPort": "9-8"}, {"HostIp": "::1"}, {"HostIp": "me"}])
 def test_an_invalid_binding_is_refused(binding: dict[str, str]) -> None:
     with pytest.raises(BadRequest):
-        ports.wanted({}, {"PortBindings": {"80/tcp": [binding]}})
+        ports.requested_ports({}, {"PortBindings": {"80/tcp": [binding]}})
 
 
 def test_flags_replace_only_their_part_of_resolv_conf() -> None:

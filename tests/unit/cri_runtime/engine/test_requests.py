@@ -9,13 +9,13 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from cri_runtime.engine import events
-from cri_runtime.engine.api.containers import CREATION
+from cri_runtime.engine.api.containers import CREATE_REQUEST
 from cri_runtime.engine.errors import BadRequest, Unavailable
 from cri_runtime.engine.filters import Filters, parse_time
 from cri_runtime.engine.images.registries import logins_of
-from cri_runtime.engine.shapes import Map, Pointer, Words, conform
+from cri_runtime.engine.shapes import Map, Pointer, StringOrList, conform
 
-SHAPE = {"Name": str, "Count": int, "On": bool, "Cmd": Words, "Labels": Map(str), "Limit": Pointer(int)}
+SHAPE = {"Name": str, "Count": int, "On": bool, "Cmd": StringOrList, "Labels": Map(str), "Limit": Pointer(int)}
 
 
 def test_absent_fields_have_the_zero_values_of_go():
@@ -42,7 +42,7 @@ def test_half_a_character_becomes_text_that_can_be_encoded():
 
 VALUES = st.recursive(
     st.none() | st.booleans() | st.integers() | st.text(max_size=3),
-    lambda inner: st.lists(inner, max_size=2) | st.dictionaries(st.sampled_from([*CREATION]), inner, max_size=3),
+    lambda inner: st.lists(inner, max_size=2) | st.dictionaries(st.sampled_from([*CREATE_REQUEST]), inner, max_size=3),
     max_leaves=6,
 )
 
@@ -51,10 +51,10 @@ VALUES = st.recursive(
 @settings(derandomize=True, max_examples=200, deadline=None)
 def test_any_json_is_refused_or_read_to_a_fixed_point(value):
     try:
-        read = conform(value, CREATION)
+        read = conform(value, CREATE_REQUEST)
     except BadRequest:
         return
-    assert conform(read, CREATION) == read
+    assert conform(read, CREATE_REQUEST) == read
 
 
 @pytest.mark.parametrize("text", ['{"label": ["a=b", "c"]}', '{"label": {"a=b": true, "c": true}}'])
@@ -71,9 +71,9 @@ def test_invalid_filters_are_refused(text):
 
 
 def test_names_are_regular_expressions_whose_time_is_bounded():
-    assert Filters({"name": ["^/we.$"]}).finds("name", "/web")
-    assert not Filters({"name": ["^(a+)+$"]}).finds("name", "a" * 5000 + "b")
-    assert not Filters({"name": ["("]}).finds("name", "web")
+    assert Filters({"name": ["^/we.$"]}).matches_regex("name", "/web")
+    assert not Filters({"name": ["^(a+)+$"]}).matches_regex("name", "a" * 5000 + "b")
+    assert not Filters({"name": ["("]}).matches_regex("name", "web")
 
 
 def test_times_are_seconds_dates_or_durations():
@@ -91,11 +91,13 @@ async def past(log, since=0):
 
 async def test_the_last_events_outlive_the_engine_and_the_file_stays_small(tmp_path):
     log = events.Events(path := tmp_path / "events")
-    for number in range(5 * events.KEPT):
+    for number in range(5 * events.HISTORY_MAX):
         log.publish("volume", "create", str(number), {}, number + 1)
-    assert await past(events.Events(path)) == [str(number) for number in range(4 * events.KEPT, 5 * events.KEPT)]
-    assert await past(log, since=5 * events.KEPT) == [str(5 * events.KEPT - 1)]
-    assert len(path.read_text().splitlines()) <= 4 * events.KEPT
+    assert await past(events.Events(path)) == [
+        str(number) for number in range(4 * events.HISTORY_MAX, 5 * events.HISTORY_MAX)
+    ]
+    assert await past(log, since=5 * events.HISTORY_MAX) == [str(5 * events.HISTORY_MAX - 1)]
+    assert len(path.read_text().splitlines()) <= 4 * events.HISTORY_MAX
 
 
 async def test_a_client_that_does_not_read_loses_its_stream(tmp_path, monkeypatch):
@@ -123,7 +125,7 @@ async def test_a_client_that_does_not_read_loses_its_stream(tmp_path, monkeypatc
 def test_filters_of_events(filters, is_wanted):
     actor = {"ID": "abcdef", "Attributes": {"name": "web", "image": "nginx:1", "team": "a"}}
     event = {"Type": "container", "Action": "health_status: healthy", "Actor": actor, "scope": "local"}
-    assert events.is_wanted(event, Filters(filters)) == is_wanted
+    assert events.matches_filters(event, Filters(filters)) == is_wanted
 
 
 @pytest.mark.parametrize("step", [1, -1])

@@ -7,9 +7,9 @@ import pytest
 
 from cri_runtime.engine.errors import BadRequest, EngineError
 from cri_runtime.engine.streams import usage
-from cri_runtime.engine.streams.files import cleaned
-from cri_runtime.engine.streams.logs import Wanted, details_of, read_log
-from cri_runtime.engine.streams.taps import BACKLOG_BYTES, DetachKeys, Tap, parse_keys
+from cri_runtime.engine.streams.files import clean_path
+from cri_runtime.engine.streams.logs import LogOptions, details_of, read_log
+from cri_runtime.engine.streams.taps import BACKLOG_BYTES, DetachKeys, OutputBuffer, parse_keys
 from knarr.crilog import Entry
 
 
@@ -26,7 +26,7 @@ def test_detach_keys_are_found_wherever_input_is_cut(cut: int) -> None:
 
 async def test_a_log_with_long_lines_is_read_in_small_batches(tmp_path: Path) -> None:
     (tmp_path / "log").write_bytes((b"2026-01-01T00:00:00Z stdout P " + b"x" * 16384 + b"\n") * 200)
-    sizes = [sum(len(data) for _, data in batch) async for batch in read_log(tmp_path / "log", Wanted([1]))]
+    sizes = [sum(len(data) for _, data in batch) async for batch in read_log(tmp_path / "log", LogOptions([1]))]
     assert sum(sizes) == 200 * 16384
     assert max(sizes) <= 128 << 10
 
@@ -38,7 +38,7 @@ def test_detach_keys_are_characters_or_controls() -> None:
 
 
 async def test_a_writer_waits_for_a_slow_reader_until_the_limit_is_lifted() -> None:
-    tap = Tap([1])
+    tap = OutputBuffer([1])
     await tap.put(2, bytes(2 * BACKLOG_BYTES))
     writing = asyncio.create_task(tap.put(1, data := bytes(BACKLOG_BYTES + 1)))
     await asyncio.sleep(0)
@@ -52,8 +52,8 @@ async def test_a_writer_waits_for_a_slow_reader_until_the_limit_is_lifted() -> N
 @pytest.mark.parametrize("stamp", ["1970-01-01T00:01:40.000000002Z", "1970-01-01T01:01:40.000000002+01:00"])
 def test_entries_are_selected_to_the_nanosecond(stamp: str) -> None:
     entry, at = Entry(stamp, "stderr", True, b"x"), 100 * 10**9 + 2
-    assert Wanted([2], since_ns=at, until_ns=at, timestamps=True).render(entry) == (2, f"{stamp} x".encode())
-    for wanted in (Wanted([1]), Wanted([2], since_ns=at + 1), Wanted([2], until_ns=at - 1)):
+    assert LogOptions([2], since_ns=at, until_ns=at, timestamps=True).render(entry) == (2, f"{stamp} x".encode())
+    for wanted in (LogOptions([1]), LogOptions([2], since_ns=at + 1), LogOptions([2], until_ns=at - 1)):
         assert wanted.render(entry) is None
 
 
@@ -64,7 +64,7 @@ def test_details_are_the_labels_and_variables_that_the_options_name() -> None:
 
 def test_a_path_keeps_its_ending_and_stays_in_the_root() -> None:
     paths = {"d/e/..": "/d", "/d//": "/d/", "d/.": "/d/.", ".": "/.", "/": "/", "/../f": "/f", "//f": "/f"}
-    assert {path: cleaned(path) for path in paths} == paths
+    assert {path: clean_path(path) for path in paths} == paths
 
 
 def test_block_io_is_listed_by_device_and_direction() -> None:

@@ -27,8 +27,8 @@ from protos.buildkit import buildkit_pb2 as bk
 
 ENGINE = Path(engine.__file__).parent
 BODIES = (
-    *(containers.CREATION, containers.UPDATE, definition.REQUEST, networks.CONNECT, networks.DISCONNECT),
-    *(volumes.NEW, execs.CONFIG, streams.EXEC_START, images.AUTH),
+    *(containers.CREATE_REQUEST, containers.UPDATE_REQUEST, definition.REQUEST, networks.CONNECT, networks.DISCONNECT),
+    *(volumes.CREATE_REQUEST, execs.CONFIG, streams.EXEC_START, images.AUTH),
 )
 
 
@@ -123,7 +123,7 @@ def warnings_for(config=None, **fields):
 
 def test_every_field_without_an_effect_is_named():
     for name in support.WITHOUT_EFFECT:
-        assert [warning.split()[0] for warning in support.discarded({name: 1})] == [name]
+        assert [warning.split()[0] for warning in support.discard_warnings({name: 1})] == [name]
 
 
 @pytest.mark.parametrize(
@@ -163,7 +163,7 @@ def test_no_new_privileges_takes_the_booleans_of_go(tmp_path, value, is_set):
     host = settings.with_defaults(conform({"SecurityOpt": [f"no-new-privileges{value}"]}, settings.HOST_CONFIG))
     config = conform({"Cmd": ["true"]}, settings.CONFIG)
     container = Container("id", "name", 0, "image", config, host, {}, [], tmp_path)
-    translated = translate.container_config(container, 0, translate.Wiring(), [], [])
+    translated = translate.container_config(container, 0, translate.SandboxConnections(), [], [])
     assert translated.linux.security_context.no_new_privs == is_set
 
 
@@ -175,7 +175,7 @@ def test_the_last_of_contradicting_tmpfs_options_counts():
 def test_nested_fields_are_named_with_their_path():
     endpoint = {"IPAddress": "10.0.0.2", "IPAMConfig": {"Pool": "a"}}
     body = {"NetworkingConfig": {"EndpointsConfig": {"a": endpoint}}, "Healthcheck": {"Port": 1}, "ArgsEscaped": True}
-    assert [*unknown_fields(body, containers.CREATION)] == [
+    assert [*unknown_fields(body, containers.CREATE_REQUEST)] == [
         "NetworkingConfig.EndpointsConfig.IPAMConfig.Pool",
         "Healthcheck.Port",
     ]
@@ -191,7 +191,7 @@ def test_the_settings_of_a_network_are_named_or_refused():
     ]
     for restriction in ({mode: "isolated"}, {mode: "routed"}, {"com.docker.network.bridge.inhibit_ipv4": "true"}):
         with pytest.raises(Unsupported, match="cannot be enforced"):
-            definition.define(request | {"Options": restriction}, "id", 0)
+            definition.from_request(request | {"Options": restriction}, "id", 0)
 
 
 # --- builds

@@ -22,7 +22,7 @@ Make = Callable[..., Any]
 
 def save(store: ImageStore, path: Path, *references: str, docker: bool = True) -> Path:
     """Save to a file."""
-    path.write_bytes(b"".join(archive.save(store, archive.choose(store, references), docker)))
+    path.write_bytes(b"".join(archive.save(store, archive.select_for_save(store, references), docker)))
     return path
 
 

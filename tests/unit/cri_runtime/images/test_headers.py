@@ -55,7 +55,7 @@ def read(data: bytes) -> list[Header]:
 def reference(data: bytes) -> list[Header]:
     """As tarfile reads it."""
     with tarfile.open(fileobj=io.BytesIO(data), tarinfo=BoundedTarInfo) as tar:
-        return [subject._of(info) for info in tar]
+        return [subject._from_tarinfo(info) for info in tar]
 
 
 @given(st.lists(entries(), min_size=1, max_size=6), st.sampled_from(FORMATS))
@@ -88,13 +88,13 @@ def test_bytes_gone_wrong_are_an_error_or_what_tarfile_reads(data: st.DataObject
 
 def test_nearly_all_headers_are_ours(tar: Make, e: Make, monkeypatch: pytest.MonkeyPatch) -> None:
     asked = []
-    by_tarfile = subject._by_tarfile
+    by_tarfile = subject._read_with_tarfile
 
     def counted(archive: tarfile.TarFile) -> Header | None:
         asked.append(archive.offset)
         return by_tarfile(archive)
 
-    monkeypatch.setattr(subject, "_by_tarfile", counted)
+    monkeypatch.setattr(subject, "_read_with_tarfile", counted)
     entries = [e(f"d{n}", mtime=1.5 * n) for n in range(50)] + [
         e(f"d{n}/" + "f" * 120, b"x", mtime=0.25) for n in range(50)
     ]

@@ -5,7 +5,7 @@ from datetime import UTC, datetime
 
 import pytest
 
-from cri_runtime.images.answers import duration, message, refusal, retry_after_s
+from cri_runtime.images.answers import error_from_response, format_duration, message, retry_after_s
 from cri_runtime.images.challenges import Challenge, parse_challenges, scopes
 from cri_runtime.images.errors import RegistryUnavailable
 from knarr.proxies import is_exempt, proxy_of
@@ -76,7 +76,14 @@ def test_retry_after_is_read_as_seconds_or_as_a_date(value: str, expected: float
 
 
 def test_durations() -> None:
-    assert [duration(s) for s in (3, 119, 120, 7199, 7200, 21600)] == ["3 s", "119 s", "2 min", "120 min", "2 h", "6 h"]
+    assert [format_duration(s) for s in (3, 119, 120, 7199, 7200, 21600)] == [
+        "3 s",
+        "119 s",
+        "2 min",
+        "120 min",
+        "2 h",
+        "6 h",
+    ]
 
 
 @pytest.mark.parametrize(
@@ -98,11 +105,11 @@ def test_error_bodies_give_their_message(body: object, expected: str) -> None:
 
 def test_a_rate_limit_is_reported_with_its_remedy() -> None:
     body = b'{"errors":[{"code":"TOOMANYREQUESTS","message":"You have reached your pull rate limit."}]}'
-    err = refusal(429, body, "nginx", "registry-1.docker.io", "docker.io/library/nginx", wait_s=21600)
+    err = error_from_response(429, body, "nginx", "registry-1.docker.io", "docker.io/library/nginx", wait_s=21600)
     assert isinstance(err, RegistryUnavailable)
     for part in ("TOOMANYREQUESTS: You have reached", "try again later, in 6 h", "'ctl image login docker.io'"):
         assert part in str(err)
-    assert "login" not in str(refusal(429, body, "nginx", "r", "docker.io/library/nginx", "me"))
+    assert "login" not in str(error_from_response(429, body, "nginx", "r", "docker.io/library/nginx", "me"))
 
 
 @pytest.mark.parametrize(

@@ -104,7 +104,7 @@ def test_the_platform_decides(offered: tuple[str | None, ...], wanted: str, chos
 def test_an_image_for_newer_processors_only_is_for_machines_that_have_one(
     monkeypatch: pytest.MonkeyPatch, level: str, chosen: str | None
 ) -> None:
-    monkeypatch.setattr(manifest, "machine_level", lambda: level)
+    monkeypatch.setattr(manifest, "host_cpu_level", lambda: level)
     monkeypatch.setattr(Platform, "host", lambda: Platform("linux", "amd64"))
     offered = index("linux/amd64/v3", "linux/arm64")
     if chosen:

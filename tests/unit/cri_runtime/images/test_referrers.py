@@ -156,7 +156,7 @@ async def test_an_archive_holds_them_and_gives_them_back(store: ImageStore, add:
     chart = await artifact(store, CHART, "docker.io/library/chart:v1", content=b"a chart")
     for referrers, names in ((False, 1), (True, 2)):
         path = tmp_path / f"{referrers}.tar"
-        chosen = archive.choose(store, ["one:v1", "chart:v1"][:names], referrers)
+        chosen = archive.select_for_save(store, ["one:v1", "chart:v1"][:names], referrers)
         path.write_bytes(b"".join(archive.save(store, chosen, docker=False)))
         there = ImageStore(tmp_path / f"loaded-{referrers}")
         loaded = await archive.load(there, path)
@@ -213,7 +213,7 @@ async def test_an_image_may_itself_speak_about_another(
     assert (referrer.digest, referrer.artifact_type) == (about.digest, OCI_CONFIG)
 
     path = tmp_path / "saved.tar"
-    path.write_bytes(b"".join(archive.save(there, archive.choose(there, [one], referrers=True), docker=False)))
+    path.write_bytes(b"".join(archive.save(there, archive.select_for_save(there, [one], referrers=True), docker=False)))
     loaded = ImageStore(tmp_path / "loaded")
     await archive.load(loaded, path)
     assert digests(loaded.referrers(one)) == {about.digest}

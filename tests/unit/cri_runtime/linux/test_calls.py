@@ -7,7 +7,7 @@ import struct
 
 from cri_runtime.linux import calls, elf
 from cri_runtime.linux.calls import Call
-from cri_runtime.linux.elf import in_memory
+from cri_runtime.linux.elf import sealed_memfd
 from knarr.linux.constants import AT_FDCWD
 
 MACHINE = os.uname().machine
@@ -16,7 +16,7 @@ ECHO = Call("execve", b"/bin/sh", (b"sh", b"-c", b"echo $WORD", 0), (b"WORD=ther
 
 def run(*rows: Call) -> tuple[int, bytes, bytes]:
     """The exit code, the output, and what was reported, of a program of these calls."""
-    program = in_memory("test", calls.program([*rows], MACHINE))
+    program = sealed_memfd("test", calls.program([*rows], MACHINE))
     out_read, out_write = os.pipe()
     report_read, report_write = os.pipe()
     streams = [(os.POSIX_SPAWN_DUP2, out_write, 1), (os.POSIX_SPAWN_DUP2, report_write, calls.REPORT_FD)]

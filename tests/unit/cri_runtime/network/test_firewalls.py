@@ -14,7 +14,7 @@ import pytest
 from cri_runtime.network import BridgeNetwork, PodIdentity
 from cri_runtime.network.node import FORWARDING
 from knarr.linux.firewall import kernel
-from knarr.linux.firewall.packets import of_pods
+from knarr.linux.firewall.packets import pod_packets
 from tests.firewalls import FIREWALLS, load, saved
 
 pytestmark = [
@@ -125,7 +125,7 @@ async def test_pods_reach_what_they_should(
         async with asyncio.timeout(PATIENCE_S):
             while await asyncio.to_thread(place.silent, 0.1):
                 pass
-        assert kernel.look(of_pods("ktest0", "10.250.1.2", "uplink0")) == []
+        assert kernel.find_obstacles(pod_packets("ktest0", "10.250.1.2", "uplink0")) == []
     finally:
         keeping.cancel()
         await asyncio.wait([keeping])
@@ -148,7 +148,7 @@ DAMAGES = {
 async def test_damage_to_the_network_by_other_software_is_repaired(
     place: Place, network: BridgeNetwork, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("cri_runtime.network.bridge.LOOK_S", 0.1)
+    monkeypatch.setattr("cri_runtime.network.bridge.CHECK_INTERVAL_S", 0.1)
     await attach(network, place)
     for name, damage in DAMAGES.items():
         run("sh", "-ec", damage)

@@ -10,7 +10,7 @@ import pytest
 
 from cri_runtime.network import BridgeNetwork, PodIdentity
 from cri_runtime.network.errors import AddressesExhausted
-from cri_runtime.network.hostports import mapped
+from cri_runtime.network.hostports import list_host_ports
 from cri_runtime.network.types import HostNetwork
 from knarr.linux import netns
 from knarr.linux.netlink import NETLINK_NETFILTER, Netlink
@@ -137,7 +137,7 @@ async def test_host_ports_are_ports_of_the_node_and_not_of_the_machine(
         assert client.recv(9) == b"pong"
     assert is_refused(MACHINE, ("127.0.0.1", 54323)) and is_refused(MACHINE, ("127.0.0.1", 31000))
     with Netlink(NETLINK_NETFILTER) as kernel:
-        assert list(mapped(kernel)) == []
+        assert list(list_host_ports(kernel)) == []
 
     await network.detach(local.sandbox_id)
     assert source_seen(host, ("127.0.0.1", 54323), host, ("", 54323)) == "127.0.0.1"

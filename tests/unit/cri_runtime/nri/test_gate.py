@@ -15,7 +15,7 @@ async def test_a_waiting_reader_waits_for_writers_and_blocks_new_ones() -> None:
     gate, log, finish = Gate(), [], asyncio.Event()
 
     async def make(name: str, until: asyncio.Event | None = None) -> None:
-        async with gate.making():
+        async with gate.for_creation():
             log.append(f"{name} begins")
             if until:
                 await until.wait()
@@ -45,12 +45,12 @@ async def test_a_waiting_reader_waits_for_writers_and_blocks_new_ones() -> None:
 
 async def test_a_cancelled_waiter_blocks_nobody() -> None:
     gate = Gate()
-    async with gate.making():
+    async with gate.for_creation():
         waiting = asyncio.ensure_future(gate.looking().__aenter__())
         await asyncio.sleep(0)
         waiting.cancel()
         await asyncio.wait([waiting])
-        async with asyncio.timeout(60), gate.making():
+        async with asyncio.timeout(60), gate.for_creation():
             pass
     async with asyncio.timeout(60), gate.looking(), gate.looking():
         pass

@@ -8,7 +8,7 @@ import pytest
 
 from cri_runtime.network.errors import AddressesExhausted
 from cri_runtime.pod import ahead
-from cri_runtime.pod.ahead import MOST, Ahead, kind_of
+from cri_runtime.pod.ahead import POOL_SIZE_MAX, SandboxPool, kind_of
 from protos.cri import runtime_pb2 as cri
 
 
@@ -25,7 +25,7 @@ class Maker:
         self.there: list[Any] = []
         self.go = asyncio.Event()
         self.go.set()
-        self.ahead = Ahead(self.make, self.unmake)
+        self.ahead = SandboxPool(self.make, self.tear_down)
 
     async def make(self, kind: cri.PodSandboxConfig) -> Any:
         await self.go.wait()
@@ -35,7 +35,7 @@ class Maker:
         self.there.append(sandbox)
         return sandbox
 
-    async def unmake(self, sandbox: Any) -> None:
+    async def tear_down(self, sandbox: Any) -> None:
         self.there.remove(sandbox)
 
 
@@ -50,7 +50,7 @@ async def test_the_next_pod_of_the_kind_gets_it_and_one_after_it_does_not() -> N
 
 async def settle() -> None:
     """Let what is made ahead be made: it takes turns of the loop, and no time."""
-    for _ in range(10 * MOST):
+    for _ in range(10 * POOL_SIZE_MAX):
         await asyncio.sleep(0)
 
 
@@ -81,8 +81,8 @@ async def test_as_many_wait_as_came_at_once_within_the_last_minute(monkeypatch: 
 
 async def test_there_is_a_bound() -> None:
     maker = Maker()
-    await come(maker, MOST + 1)
-    assert len(maker.there) == MOST
+    await come(maker, POOL_SIZE_MAX + 1)
+    assert len(maker.there) == POOL_SIZE_MAX
 
 
 async def test_none_is_made_while_pods_come() -> None:
@@ -148,7 +148,7 @@ async def test_a_failed_spare_sandbox_leaves_the_creation_to_the_next_pod() -> N
     async def unmake(sandbox: Any) -> None:
         pytest.fail("there is nothing")
 
-    ahead = Ahead(fail, unmake)
+    ahead = SandboxPool(fail, unmake)
     ahead.prepare(pod())
     assert await ahead.take(pod()) is None
     await ahead.aclose()

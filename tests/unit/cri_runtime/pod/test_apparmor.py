@@ -28,7 +28,7 @@ OTHERS = [
 
 @pytest.fixture
 def without(monkeypatch: pytest.MonkeyPatch) -> AppArmor:
-    monkeypatch.setattr(kernel, "enabled", lambda: False)
+    monkeypatch.setattr(kernel, "is_enabled", lambda: False)
     return AppArmor()
 
 

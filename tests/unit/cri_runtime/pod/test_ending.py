@@ -19,7 +19,7 @@ from cri_runtime.pod.client import Connection, Supervisor
 from cri_runtime.pod.containers import Containers
 from cri_runtime.pod.records import ContainerRecord, Records, SandboxRecord, Status
 from cri_runtime.pod.sandboxes import Sandboxes
-from cri_runtime.pod.world import Container, Sandbox, World
+from cri_runtime.pod.world import Container, RuntimeState, Sandbox
 from cri_runtime.shim import messages
 from cri_runtime.shim.supervisor import SOCKET, name_of
 from protos.cri import runtime_pb2 as cri
@@ -85,15 +85,15 @@ def sleeper() -> Iterator[subprocess.Popen[bytes]]:
 
 
 @pytest.fixture
-def world(tmp_path: Path) -> Iterator[World]:
+def world(tmp_path: Path) -> Iterator[RuntimeState]:
     """A world whose kernel is empty."""
     records = Records(tmp_path)
-    instance: Any = World(tmp_path, tmp_path, records, NoCgroups(), NoImages(), NoNetwork(), None)  # type: ignore[arg-type]
+    instance: Any = RuntimeState(tmp_path, tmp_path, records, NoCgroups(), NoImages(), NoNetwork(), None)  # type: ignore[arg-type]
     yield instance
     records.close()
 
 
-def running_pod(world: World, supervisor: Supervisor) -> tuple[Sandbox, Container]:
+def running_pod(world: RuntimeState, supervisor: Supervisor) -> tuple[Sandbox, Container]:
     config = cri.PodSandboxConfig(metadata=cri.PodSandboxMetadata(name="p", namespace="n", uid="u"))
     sandbox = Sandbox(SandboxRecord("s" * 64, config.SerializeToString(), "", 1, True, False), supervisor)
     inner = cri.ContainerConfig(metadata=cri.ContainerMetadata(name="c"))
@@ -109,10 +109,10 @@ def running_pod(world: World, supervisor: Supervisor) -> tuple[Sandbox, Containe
 
 @pytest.mark.parametrize("answers", [True, False])
 async def test_a_pod_ends_although_its_supervisor_does_not_end_the_containers(
-    world: World, sleeper: "subprocess.Popen[bytes]", monkeypatch: pytest.MonkeyPatch, answers: bool
+    world: RuntimeState, sleeper: "subprocess.Popen[bytes]", monkeypatch: pytest.MonkeyPatch, answers: bool
 ) -> None:
-    monkeypatch.setattr(client, "STOP_PATIENCE_S", 0.01)
-    monkeypatch.setattr(client, "QUIT_PATIENCE_S", 0.01)
+    monkeypatch.setattr(client, "STOP_TIMEOUT_S", 0.01)
+    monkeypatch.setattr(client, "QUIT_TIMEOUT_S", 0.01)
     sandbox, container = running_pod(world, Supervisor(Liar(answers), Path(POD), sleeper.pid))  # type: ignore[arg-type]
     sandboxes = Sandboxes(world, Containers(world))
     command = sandbox.execs["e"] = asyncio.get_running_loop().create_future()
@@ -154,7 +154,7 @@ async def test_answers_to_an_earlier_daemons_requests_are_nobodys() -> None:
 async def test_a_supervisor_that_is_met_again_and_does_not_answer_is_killed(
     tmp_path: Path, sleeper: "subprocess.Popen[bytes]", monkeypatch: pytest.MonkeyPatch, same: bool
 ) -> None:
-    monkeypatch.setattr(client, "FIND_PATIENCE_S", 0.01)
+    monkeypatch.setattr(client, "RECONNECT_TIMEOUT_S", 0.01)
     state = tmp_path / (POD if same else "b" * 64)
     state.mkdir()
     (state / client.PID).write_text(str(sleeper.pid))

@@ -10,11 +10,11 @@ from cri_runtime.cgroups.base import CgroupError
 from cri_runtime.images.manifest import ImageConfig
 from cri_runtime.pod import capabilities, extensions, files, lifecycle, signals, spec
 from cri_runtime.pod.errors import InvalidConfig, WrongState
-from cri_runtime.pod.execs import ANSWER_MAX, fit
+from cri_runtime.pod.execs import RESPONSE_MAX, truncate_output
 from cri_runtime.pod.extensions import ExecOptions
 from cri_runtime.pod.records import ContainerRecord, SandboxRecord, Status, decode_container, decode_sandbox, encode
 from cri_runtime.pod.stats import parse_devices
-from cri_runtime.pod.users import User, Wanted, read_from_layers, resolve
+from cri_runtime.pod.users import User, UserRequest, read_from_layers, resolve
 from cri_runtime.pod.validate import validate_container, validate_sandbox
 from knarr.linux import resolver
 from protos.cri import runtime_pb2 as cri
@@ -36,11 +36,11 @@ def exited(code: int, **more: object) -> dict:
 
 
 def test_a_container_moves_forward_only() -> None:
-    running = lifecycle.observed(container(), RUNNING)
+    running = lifecycle.apply_report(container(), RUNNING)
     assert (running.status.state, running.status.pid) == ("running", 7)
-    done = lifecycle.observed(running, exited(0))
+    done = lifecycle.apply_report(running, exited(0))
     assert (done.status.state, done.status.reason, done.status.pid) == ("exited", "Completed", 0)
-    assert lifecycle.observed(done, RUNNING) == done == lifecycle.observed(done, exited(1))
+    assert lifecycle.apply_report(done, RUNNING) == done == lifecycle.apply_report(done, exited(1))
 
 
 @pytest.mark.parametrize(
@@ -54,15 +54,15 @@ def test_a_container_moves_forward_only() -> None:
     ],
 )
 def test_reasons(report: dict, code: int, reason: str) -> None:
-    status = lifecycle.observed(container("running"), report).status
+    status = lifecycle.apply_report(container("running"), report).status
     assert (status.exit_code, status.reason) == (code, reason)
 
 
 def test_a_lost_container_has_ended_with_255_and_stays_so() -> None:
-    lost = lifecycle.lost(lifecycle.observed(container(), RUNNING), 9)
+    lost = lifecycle.mark_lost(lifecycle.apply_report(container(), RUNNING), 9)
     assert (lost.status.exit_code, lost.status.reason, lost.status.finished_at) == (255, "Unknown", 9)
-    assert lifecycle.observed(container(), lifecycle.report_of(lost)).status == lost.status
-    assert lifecycle.lost(container(), 9) == container()
+    assert lifecycle.apply_report(container(), lifecycle.report_of(lost)).status == lost.status
+    assert lifecycle.mark_lost(container(), 9) == container()
 
 
 def test_each_state_allows_only_its_own_operations() -> None:
@@ -89,24 +89,26 @@ GROUP = "root:x:0:\nweb:x:34:\nlogs:x:40:web,other\n1000:x:0:\n"
 @pytest.mark.parametrize(
     ("wanted", "expected"),
     [
-        (Wanted(), User(0, 0, (0,), "/root")),
-        (Wanted("web"), User(33, 34, (34, 40), "/srv")),
-        (Wanted("33"), User(33, 34, (34, 40), "/srv")),
-        (Wanted("33", "logs"), User(33, 40, (40,), "/srv")),
-        (Wanted("4242"), User(4242, 0, (0,), "/")),
-        (Wanted("4242", "5"), User(4242, 5, (5,), "/")),
-        (Wanted("1000"), User(1000, 0, (0,), "/")),  # a number is never a name, as the image chooses its names
-        (Wanted("web", "1000"), User(33, 1000, (1000, 40), "/srv")),
-        (Wanted("web", groups=(7, 40)), User(33, 34, (34, 40, 7), "/srv")),
-        (Wanted("web", groups=(7,), merge=False), User(33, 34, (34, 7), "/srv")),
+        (UserRequest(), User(0, 0, (0,), "/root")),
+        (UserRequest("web"), User(33, 34, (34, 40), "/srv")),
+        (UserRequest("33"), User(33, 34, (34, 40), "/srv")),
+        (UserRequest("33", "logs"), User(33, 40, (40,), "/srv")),
+        (UserRequest("4242"), User(4242, 0, (0,), "/")),
+        (UserRequest("4242", "5"), User(4242, 5, (5,), "/")),
+        (UserRequest("1000"), User(1000, 0, (0,), "/")),  # a number is never a name, as the image chooses its names
+        (UserRequest("web", "1000"), User(33, 1000, (1000, 40), "/srv")),
+        (UserRequest("web", groups=(7, 40)), User(33, 34, (34, 40, 7), "/srv")),
+        (UserRequest("web", groups=(7,), merge=False), User(33, 34, (34, 7), "/srv")),
     ],
 )
-def test_users(wanted: Wanted, expected: User) -> None:
+def test_users(wanted: UserRequest, expected: User) -> None:
     assert resolve(wanted, PASSWD, GROUP) == expected
 
 
-@pytest.mark.parametrize("wanted", [Wanted("nobody"), Wanted("0", "nogroup"), Wanted("-1"), Wanted("99999999999")])
-def test_unknown_users(wanted: Wanted) -> None:
+@pytest.mark.parametrize(
+    "wanted", [UserRequest("nobody"), UserRequest("0", "nogroup"), UserRequest("-1"), UserRequest("99999999999")]
+)
+def test_unknown_users(wanted: UserRequest) -> None:
     with pytest.raises(InvalidConfig):
         resolve(wanted, PASSWD, GROUP)
 
@@ -143,11 +145,11 @@ def test_links_lead_from_layer_to_layer_and_not_out(tmp_path: Path) -> None:
 def test_the_images_user_and_the_configs() -> None:
     image = ImageConfig(user="web:logs")
     config = cri.ContainerConfig()
-    assert spec.wanted_user(config, image) == Wanted("web", "logs")
+    assert spec.requested_user(config, image) == UserRequest("web", "logs")
     config.linux.security_context.run_as_user.value = 5
-    assert spec.wanted_user(config, image) == Wanted("5")
+    assert spec.requested_user(config, image) == UserRequest("5")
     config.linux.security_context.supplemental_groups_policy = cri.Strict
-    assert not spec.wanted_user(config, image).merge
+    assert not spec.requested_user(config, image).merge
 
 
 # --- what runs
@@ -233,9 +235,9 @@ def test_files() -> None:
 
 def test_output_fits_into_an_answer() -> None:
     big = b"x" * (16 << 20)
-    assert [len(part) for part in fit(big, b"err")] == [ANSWER_MAX - 3, 3]
-    assert [len(part) for part in fit(big, big)] == [ANSWER_MAX // 2, ANSWER_MAX // 2]
-    assert fit(b"o", b"e") == (b"o", b"e")
+    assert [len(part) for part in truncate_output(big, b"err")] == [RESPONSE_MAX - 3, 3]
+    assert [len(part) for part in truncate_output(big, big)] == [RESPONSE_MAX // 2, RESPONSE_MAX // 2]
+    assert truncate_output(b"o", b"e") == (b"o", b"e")
 
 
 def test_network_devices_are_read() -> None:
@@ -389,28 +391,28 @@ def test_an_invalid_ulimit_is_refused(text: str) -> None:
 
 def test_networks_beyond_cri_need_a_pod_of_their_own() -> None:
     config = cri.PodSandboxConfig(annotations={extensions.NETWORK: "none"})
-    assert extensions.wanted_network(config) == "none"
+    assert extensions.requested_network(config) == "none"
     config.port_mappings.add(container_port=80, host_port=80)
     with pytest.raises(InvalidConfig, match="port_mappings"):
-        extensions.wanted_network(config)
+        extensions.requested_network(config)
     node = cri.PodSandboxConfig(annotations={extensions.NETWORK: "none"})
     node.linux.security_context.namespace_options.network = cri.NODE
     with pytest.raises(InvalidConfig, match="network of its own"):
-        extensions.wanted_network(node)
+        extensions.requested_network(node)
 
 
 def test_a_limit_that_the_kernel_refuses_names_its_field_and_other_failures_stay_what_they_are() -> None:
     refused = CgroupError(errno.EINVAL, 'cannot write "4000"', "/sys/fs/cgroup/cpuset/a/cpuset.cpus")
-    refusal = spec.refused_limit(refused)
+    refusal = spec.limit_error(refused)
     assert isinstance(refusal, InvalidConfig) and refusal.field == "config.linux.resources.cpuset_cpus"
     absent = CgroupError(errno.ENOENT, 'cannot write "1"', "/sys/fs/cgroup/a/hugetlb.7MB.max")
     with pytest.raises(InvalidConfig, match=r"hugepage_limits: .*7MB"):
-        raise spec.refused_limit(absent)
+        raise spec.limit_error(absent)
     for other in (
         CgroupError(errno.ENOSPC, "full", refused.filename),
         CgroupError(errno.EINVAL, "no", "/a/cgroup.kill"),
     ):
-        assert spec.refused_limit(other) is other
+        assert spec.limit_error(other) is other
 
 
 def test_without_dns_of_its_own_a_pod_gets_what_its_network_can_reach(monkeypatch: pytest.MonkeyPatch) -> None:

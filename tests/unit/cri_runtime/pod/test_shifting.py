@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from cri_runtime.pod.shifting import shifted
+from cri_runtime.pod.shifting import copy_with_shifted_ids
 
 
 @pytest.mark.root
@@ -22,7 +22,7 @@ def test_a_copy_has_the_pods_owners_and_keeps_modes_links_and_marks(tmp_path: Pa
     (layer / "link").symlink_to("/etc")
     os.mknod(layer / "whiteout", stat.S_IFCHR, 0)
 
-    (copy,) = shifted([layer], tmp_path / "copies", {"uid": 1000, "uids": 100, "gid": 2000, "gids": 100})
+    (copy,) = copy_with_shifted_ids([layer], tmp_path / "copies", {"uid": 1000, "uids": 100, "gid": 2000, "gids": 100})
 
     program = (copy / "program").stat()
     assert (program.st_uid, program.st_gid, stat.S_IMODE(program.st_mode)) == (1007, 2008, 0o4755)

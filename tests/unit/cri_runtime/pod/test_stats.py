@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from cri_runtime.pod import layers as module
-from cri_runtime.pod.layers import Layers
+from cri_runtime.pod.layers import LayerUsage
 from cri_runtime.pod.records import ContainerRecord
 from cri_runtime.pod.stats import Stats
 from cri_runtime.pod.world import Container
@@ -34,10 +34,10 @@ async def test_a_stats_call_does_not_wait_for_a_million_files(monkeypatch: pytes
         return 4096, 7
 
     monkeypatch.setattr(module, "disk_usage", count)
-    monkeypatch.setattr(module, "PATIENCE_S", 0.01)
+    monkeypatch.setattr(module, "TIMEOUT_S", 0.01)
     config = cri.ContainerConfig(metadata=cri.ContainerMetadata(name="c"))
     record = ContainerRecord(*("c", "s", config.SerializeToString(), "i", "i", 1, "/g", "", 0, 0, (), 15, b""))
-    container, layers = Container(record), Layers(Node())  # type: ignore[arg-type]
+    container, layers = Container(record), LayerUsage(Node())  # type: ignore[arg-type]
     stats = Stats(Node(), layers)  # type: ignore[arg-type]
     try:
         first = await asyncio.gather(*(stats.container(container) for _ in range(5)))

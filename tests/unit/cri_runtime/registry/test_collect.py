@@ -11,7 +11,7 @@ import pytest
 from cri_runtime.images.digest import Digest
 from cri_runtime.registry.collect import Collector, Policy
 from cri_runtime.registry.repositories import Repositories
-from cri_runtime.registry.serve import Options, opened
+from cri_runtime.registry.serve import Options, open_registry
 
 
 class Served:
@@ -37,7 +37,7 @@ def policy(**fields: Any) -> Policy:
 async def served(tmp_path: Path, request: pytest.FixtureRequest) -> AsyncIterator[Served]:
     """Served without grace, or with the parameter's policy."""
     options = Options(collect=getattr(request, "param", policy()))
-    async with opened(tmp_path, "127.0.0.1:0", options) as (address, collector):
+    async with open_registry(tmp_path, "127.0.0.1:0", options) as (address, collector):
         yield Served(f"http://{address}", tmp_path, collector)
 
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from cri_runtime.service.views import named
+from cri_runtime.service.views import with_full_name
 from protos.cri.runtime_pb2 import ImageSpec
 
 ID = "sha256:" + "5" * 64
@@ -18,5 +18,5 @@ ID = "sha256:" + "5" * 64
     ],
 )
 def test_an_image_has_the_name_that_the_user_knows(image: str, called: str, shown: str) -> None:
-    view = named(ImageSpec(image=image, user_specified_image=called))
+    view = with_full_name(ImageSpec(image=image, user_specified_image=called))
     assert (view.image, view.user_specified_image) == (shown, called)

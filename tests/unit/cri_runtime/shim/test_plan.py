@@ -40,7 +40,7 @@ def test_a_mount_replaces_a_default_and_what_lies_below() -> None:
 
 
 def test_the_processes_of_others_come_from_them_unless_a_volume_does() -> None:
-    others = volumes.Processes("/", -1)
+    others = volumes.ProcMount("/", -1)
     assert volumes.plan(spec(("/a", "/proc/stat")), others)[0] is others
     assert others not in volumes.plan(spec(("/proc", "/proc")), others)
 

@@ -12,7 +12,7 @@ import pytest
 
 from cri_runtime.pod import client
 from cri_runtime.shim import messages
-from cri_runtime.shim.birth import Home, status_socket
+from cri_runtime.shim.birth import HostNamespaces, status_socket
 from cri_runtime.shim.execs import Exec
 from cri_runtime.shim.loop import Loop
 from cri_runtime.shim.supervisor import Supervisor
@@ -24,7 +24,7 @@ FIRST, OTHER = 1 << 30, 1 << 31
 
 @pytest.fixture
 def supervisor() -> Iterator[Supervisor]:
-    home = Home()
+    home = HostNamespaces()
     yield Supervisor(home, -1)
     home.close()
 
@@ -101,7 +101,7 @@ async def test_a_supervisor_can_quit_while_its_container_waits(tmp_path: Path, m
     zygote = client.Zygote()
     zygote.start()
     try:
-        async with asyncio.timeout(client.QUIT_PATIENCE_S * 2):
+        async with asyncio.timeout(client.QUIT_TIMEOUT_S * 2):
             rest = {"hostname": "", "sysctls": {}, "shm_bytes": 4096}
             supervisor = await client.Supervisor.start(
                 zygote, pod | rest, tmp_path / "state", lambda _: None, lambda: None

@@ -72,7 +72,7 @@ def requests_of(project, scratch):
         except CtlError as err:
             engine.sent.append(str(err))
         if "build" in service:
-            engine.sent.append(images._words(project, name, service, scratch))
+            engine.sent.append(images._build_args(project, name, service, scratch))
         for kind in ("post_start", "pre_stop"):
             run_hooks(engine, type("Container", (), {"id": kind}), service, kind)
     return engine.sent

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from ctl.cri.commands import cri
-from ctl.cri.image_filter import matching
+from ctl.cri.image_filter import filter_images
 from ctl.cri.look import Branch, draw
 from ctl.errors import CtlError
 
@@ -69,12 +69,12 @@ def image(name: str, *tags: str, digest: str = "") -> Any:
 
 def test_image_filters_cut_the_list_as_it_is_shown() -> None:
     images = [image("aa", digest="r/a"), image("bb", "r/b:1", digest="r/b"), image("cc", "r/c:1", digest="r/c")]
-    assert matching(images, ["dangling=true"]) == images[:1]
-    assert matching(images, ["dangling=false", "since=r/c:1"]) == images[1:2]
-    assert matching(images, ["before=bb"]) == images[2:]
-    assert matching(images, ["reference=/[ac]$"]) == [images[0], images[2]]
+    assert filter_images(images, ["dangling=true"]) == images[:1]
+    assert filter_images(images, ["dangling=false", "since=r/c:1"]) == images[1:2]
+    assert filter_images(images, ["before=bb"]) == images[2:]
+    assert filter_images(images, ["reference=/[ac]$"]) == [images[0], images[2]]
     with pytest.raises(CtlError, match="unknown filter"):
-        matching(images, ["colour=red"])
+        filter_images(images, ["colour=red"])
 
 
 def test_the_picture_of_a_tree() -> None:

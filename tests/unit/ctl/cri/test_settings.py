@@ -7,7 +7,7 @@ import yaml
 
 from ctl.connecting.context import Context
 from ctl.cri.group import settings_of
-from ctl.cri.settings import Settings, changed, read, write
+from ctl.cri.settings import Settings, read, update_yaml, write
 from ctl.errors import CtlError
 from ctl.main import ROOT
 from ctl.main import run as main_run
@@ -49,7 +49,7 @@ def test_it_is_read_and_written_with_its_comments(tmp_path: Path) -> None:
 
 
 def test_a_value_that_yaml_would_take_for_something_else_is_quoted() -> None:
-    assert yaml.safe_load(changed("", {"runtime-endpoint": "#1", "image-endpoint": ""})) == {
+    assert yaml.safe_load(update_yaml("", {"runtime-endpoint": "#1", "image-endpoint": ""})) == {
         "runtime-endpoint": "#1",
         "image-endpoint": "",
     }

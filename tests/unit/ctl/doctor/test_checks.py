@@ -14,22 +14,22 @@ from ctl.doctor import cgroups, clock, cluster, disk, environment, kernel, limit
 from ctl.doctor.checks import CHECKS, QUICK
 from ctl.doctor.facts import (
     Certificate,
+    Cgroups,
     Disk,
     Facts,
-    Groups,
-    Unseen,
+    FactUnavailable,
     mount_of,
     parse_config,
     parse_mounts,
     trial,
 )
 from ctl.doctor.facts.place import CONTAINER, PI, WSL
-from ctl.doctor.finding import Check, Finding, Level, examine, ok
+from ctl.doctor.finding import Check, Finding, Level, ok, run_checks
 from ctl.local.state.errors import AddressTaken, LabError
 from ctl.local.state.layout import Layout
 from ctl.local.state.settings import Settings
 from knarr.linux.firewall.plan import Obstacle
-from knarr.linux.resolver import ForPods, for_pods
+from knarr.linux.resolver import PodResolvConf, for_pods
 
 OK, NOTE, WARNING, ERROR = Level
 GIB = 1 << 30
@@ -53,7 +53,7 @@ RANGES = "10.244.0.0/16,10.96.0.0/16,10.98.0.0/24"
 TAKEN = AddressTaken("apiserver", "127.0.0.1:7443", "python3 (pid 7)")
 DROPS = Obstacle("pods do not reach the world", "chain FORWARD of table ip filter", "Run: nft insert rule x")
 AS_MODULES = dict.fromkeys(kernel.FEATURES, "m")
-NO_MEMORY = Groups("v2", frozenset({"cpu", "pids"}))
+NO_MEMORY = Cgroups("v2", frozenset({"cpu", "pids"}))
 UNLIMITED = {"user": 7, "has_cgroup": False}
 APPARMOR = "kernel.apparmor_restrict_unprivileged_userns"
 REFUSED = {"user": 7, "refusal": (trial.USER, "Operation not permitted")}
@@ -105,13 +105,13 @@ def disk_with(**changes: Any) -> Any:
         ),
         (kernel.modules, NO_MODULES, WARNING, "6.1.0", "reboot"),
         (kernel.modules, {"has_modules": False, "modules_on_disk": frozenset()}, OK, "no modules", ""),
-        (cgroups.version, {"cgroups": Groups("")}, ERROR, "no control groups", "mount -t cgroup2 none /sys/fs/cgroup"),
-        (cgroups.version, {"cgroups": Groups("v2", top="/c", is_read_only=True)}, ERROR, "/c is read-only", "remount"),
-        (cgroups.version, {"cgroups": Groups("v1 and v2")}, OK, "v1 and v2", ""),
-        (cgroups.controllers, {"cgroups": Groups("v2", frozenset({"cpu", "pids"}))}, WARNING, "memory", "update-grub"),
+        (cgroups.version, {"cgroups": Cgroups("")}, ERROR, "no control groups", "mount -t cgroup2 none /sys/fs/cgroup"),
+        (cgroups.version, {"cgroups": Cgroups("v2", top="/c", is_read_only=True)}, ERROR, "/c is read-only", "remount"),
+        (cgroups.version, {"cgroups": Cgroups("v1 and v2")}, OK, "v1 and v2", ""),
+        (cgroups.controllers, {"cgroups": Cgroups("v2", frozenset({"cpu", "pids"}))}, WARNING, "memory", "update-grub"),
         (
             cgroups.controllers,
-            {"cgroups": Groups("v2", frozenset({"memory", "pids"}), is_root=False)},
+            {"cgroups": Cgroups("v2", frozenset({"memory", "pids"}), is_root=False)},
             WARNING,
             "no cpu controller",
             "Delegate=yes",
@@ -140,27 +140,33 @@ def disk_with(**changes: Any) -> Any:
         ),
         (cgroups.controllers, {"cgroups": NO_MEMORY, "places": [PI]}, WARNING, "memory", "/boot/firmware/cmdline.txt"),
         (cgroups.version, UNLIMITED | {"cgroups": NO_MEMORY, "places": [PI]}, NOTE, "no control group", "cmdline.txt"),
-        (cgroups.version, UNLIMITED | {"cgroups": Groups("v1 and v2"), "places": [WSL]}, NOTE, "CPU", "wsl.conf"),
-        (cgroups.version, UNLIMITED | {"cgroups": Groups("v1")}, NOTE, "no control group", "cgroup v2"),
+        (cgroups.version, UNLIMITED | {"cgroups": Cgroups("v1 and v2"), "places": [WSL]}, NOTE, "CPU", "wsl.conf"),
+        (cgroups.version, UNLIMITED | {"cgroups": Cgroups("v1")}, NOTE, "no control group", "cgroup v2"),
         (
             cgroups.controllers,
-            {"user": 7, "has_cgroup": True, "cgroups": Groups("v2"), "delegated": {"memory", "pids"}},
+            {"user": 7, "has_cgroup": True, "cgroups": Cgroups("v2"), "delegated": {"memory", "pids"}},
             WARNING,
             "no cpu controller",
             "user@.service",
         ),
         (cgroups.session, {"user": 7, "has_cgroup": True, "lingers": False}, NOTE, "log out", "enable-linger"),
-        (place.rights, REFUSED | {"closed_switches": [APPARMOR]}, ERROR, "AppArmor", f"sysctl -w {APPARMOR}=0"),
+        (place.privileges, REFUSED | {"closed_switches": [APPARMOR]}, ERROR, "AppArmor", f"sysctl -w {APPARMOR}=0"),
         (
-            place.rights,
+            place.privileges,
             REFUSED | {"closed_switches": ["user.max_user_namespaces"]},
             ERROR,
             "disabled",
             "namespaces=15000",
         ),
-        (place.rights, REFUSED | {"closed_switches": [], "places": [CONTAINER]}, ERROR, "user", "seccomp=unconfined"),
+        (
+            place.privileges,
+            REFUSED | {"closed_switches": [], "places": [CONTAINER]},
+            ERROR,
+            "user",
+            "seccomp=unconfined",
+        ),
         (disk.upper_layer, disk_with(filesystem="overlay") | {"places": [CONTAINER]}, ERROR, "", "-v knarr:/var/lib"),
-        (network.outside, {"user": 7, "is_held": True, "forwarded": None}, ERROR, "has exited", "ctl up"),
+        (network.port_forwarding, {"user": 7, "is_held": True, "forwarded": None}, ERROR, "has exited", "ctl up"),
         (cgroups.session, {"ends_with_session": True}, WARNING, "KillUserProcesses", "ctl up --boot"),
         (limits.inotify, INOTIFY, OK, "10 of 1024", ""),
         (limits.inotify, INOTIFY | {"inotify_instances_max": 128}, NOTE, "128 inotify", "max_user_instances=1024"),
@@ -249,7 +255,7 @@ def disk_with(**changes: Any) -> Any:
         ),
         (network.firewall, {"obstacles": []}, OK, "no packet filter", ""),
         (network.firewall, {"obstacles": [DROPS]}, WARNING, "FORWARD", "nft insert rule x"),
-        (network.name_servers, {"resolver": ForPods("nameserver 192.0.2.1\n")}, OK, "192.0.2.1", ""),
+        (network.name_servers, {"resolver": PodResolvConf("nameserver 192.0.2.1\n")}, OK, "192.0.2.1", ""),
         (
             network.name_servers,
             {"resolver": for_pods("nameserver 127.0.0.1\n", [])},
@@ -356,7 +362,7 @@ def test_ports_that_have_moved_or_are_taken_on_the_machine_are_named() -> None:
         {"machine": "127.0.0.1:8080", "cluster": "10.98.0.1:8080", "problem": "Address already in use"},
         {"machine": "127.98.0.1:8080", "cluster": "10.98.0.1:8080", "problem": ""},
     ]
-    moved, taken, way = network.outside(
+    moved, taken, way = network.port_forwarding(
         facts_with(user=7, is_held=True, forwarded={"program": "pasta", "ports": ports})
     )
     assert (moved.level, taken.level, way.level) == (NOTE, WARNING, OK)
@@ -378,12 +384,12 @@ def test_a_fact_that_cannot_be_read_is_reported_and_stops_nothing() -> None:
 
     checks = [
         Check("root", fails(PermissionError(13, "no", "/secret"))),
-        Check("unseen", fails(Unseen("there is no such file"))),
+        Check("unseen", fails(FactUnavailable("there is no such file"))),
         Check("odd", fails(ValueError("the file is not UTF-8"))),
         Check("lab", fails(LabError("all networks are taken: stop one"))),
         Check("good", lambda facts: [ok("fine")]),
     ]
-    results = examine(checks, facts_with(as_root="sudo /v/bin/ctl doctor"))
+    results = run_checks(checks, facts_with(as_root="sudo /v/bin/ctl doctor"))
     assert [each.finding for each in results] == [
         Finding(NOTE, "not checked: requires root (/secret)", "sudo /v/bin/ctl doctor", is_unseen=True),
         Finding(NOTE, "not checked: there is no such file", is_unseen=True),
@@ -424,8 +430,8 @@ def test_tables_of_the_kernel_are_read() -> None:
 def test_the_facts_of_this_machine_are_found(tmp_path: Path) -> None:
     """Here clusters come up, so that nothing may say that they cannot."""
     facts = Facts(Layout(tmp_path / "none"))
-    unreadable = [result for result in examine(CHECKS, facts) if "not checked" in result.finding.text]
+    unreadable = [result for result in run_checks(CHECKS, facts) if "not checked" in result.finding.text]
     assert not unreadable
-    failed = [result for result in examine(CHECKS, facts) if result.finding.level is ERROR]
+    failed = [result for result in run_checks(CHECKS, facts) if result.finding.level is ERROR]
     assert [result.check for result in failed if result.check != "network-ports"] == []
     assert facts.disk.path == tmp_path and facts.threads_used > 0 and facts.now_s > facts.store_written_s == 0.0

@@ -9,7 +9,7 @@ import pytest
 
 from ctl.errors import CtlError
 from ctl.image.credentials import Login, all_logins, find_login
-from ctl.image.logins import forget, keep
+from ctl.image.logins import remove_login, store_login
 
 
 @pytest.fixture
@@ -142,7 +142,7 @@ def test_logout_forgets_the_credentials_that_login_stored(config: Any, tmp_path:
     (tmp_path / "real.json").write_text(json.dumps({"auths": {"https://a.test/v1/": auth("old:x")}, "psFormat": "ü"}))
     (tmp_path / "config.json").symlink_to("real.json")
     for place in ("a.test", "docker.io", "quay.io/team"):
-        assert keep(place, Login("me", f"p:{place}")) == str(tmp_path / "config.json")
+        assert store_login(place, Login("me", f"p:{place}")) == str(tmp_path / "config.json")
     assert find_login("a.test/x") == Login("me", "p:a.test")
     assert find_login("busybox") == Login("me", "p:docker.io")
     kept = json.loads((tmp_path / "real.json").read_text())
@@ -150,9 +150,9 @@ def test_logout_forgets_the_credentials_that_login_stored(config: Any, tmp_path:
     assert (tmp_path / "real.json").stat().st_mode & 0o777 == 0o600
     (tmp_path / "run/containers").mkdir(parents=True)
     (tmp_path / "run/containers/auth.json").write_text(entries("docker.io"))
-    assert forget("a.test") == (True, [])
-    assert forget("docker.io") == (True, [str(tmp_path / "run/containers/auth.json")])
-    assert forget("a.test") == (False, [])
+    assert remove_login("a.test") == (True, [])
+    assert remove_login("docker.io") == (True, [str(tmp_path / "run/containers/auth.json")])
+    assert remove_login("a.test") == (False, [])
     assert [*json.loads((tmp_path / "real.json").read_text())["auths"]] == ["quay.io/team"]
     assert sorted(path.name for path in tmp_path.iterdir()) == ["config.json", "real.json", "run"]
 
@@ -171,8 +171,8 @@ def test_a_helper_keeps_the_password_out_of_the_file(config: Any, tmp_path: Path
     (tmp_path / "docker-credential-safe").write_text(HELPER)
     (tmp_path / "docker-credential-safe").chmod(0o755)
     config({"credsStore": "safe"})
-    assert keep("a.test", Login("me", "s3cret")) == ""
+    assert store_login("a.test", Login("me", "s3cret")) == ""
     assert "s3cret" not in (tmp_path / "config.json").read_text()
     assert find_login("a.test/x") == Login("me", "s3cret")
-    assert forget("a.test") == (True, [])
+    assert remove_login("a.test") == (True, [])
     assert find_login("a.test/x") is None

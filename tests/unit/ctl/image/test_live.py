@@ -9,7 +9,7 @@ from collections.abc import Iterator
 import pytest
 
 from ctl.image.live import LiveSteps
-from ctl.image.progress import Steps, steps_on
+from ctl.image.progress import Steps, build_display
 from protos.knarr.images_pb2 import Progress
 
 BUILD = [
@@ -82,7 +82,7 @@ def test_no_line_is_wider_than_the_screen(monkeypatch: pytest.MonkeyPatch) -> No
 
 def test_elsewhere_lines_follow_one_another() -> None:
     out = io.StringIO()
-    steps = steps_on(out)
+    steps = build_display(out)
     assert isinstance(steps, Steps)
     for message in [*BUILD[:7], ENDED]:
         steps.show(message)
@@ -102,7 +102,7 @@ def terminal() -> Iterator[int]:
 
 def test_live_steps_are_chosen_on_a_terminal_or_by_flag(terminal: int) -> None:
     with os.fdopen(os.dup(terminal), "w") as tty:
-        assert isinstance(steps_on(tty), LiveSteps)
-        assert isinstance(steps_on(tty, "plain"), Steps)
-        assert isinstance(steps_on(tty, quiet=True), Steps)
-    assert isinstance(steps_on(io.StringIO(), "tty"), LiveSteps)
+        assert isinstance(build_display(tty), LiveSteps)
+        assert isinstance(build_display(tty, "plain"), Steps)
+        assert isinstance(build_display(tty, quiet=True), Steps)
+    assert isinstance(build_display(io.StringIO(), "tty"), LiveSteps)

@@ -21,5 +21,5 @@ def layout(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Layout]:
     yield instance
     supervision.stop(instance)
     for path in instance.run.glob("*.pid"):
-        if process := processes.recorded(path):
+        if process := processes.read_pid_file(path):
             kill(process)

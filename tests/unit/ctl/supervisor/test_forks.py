@@ -15,7 +15,7 @@ from ctl.local.state.components import Component, Probe, components
 from ctl.local.state.layout import Layout
 from ctl.local.state.settings import Settings
 from ctl.supervisor.forks import ForkServer
-from ctl.supervisor.part import Part
+from ctl.supervisor.part import ComponentSpec
 
 PROGRAM = """\
 import os, signal, sys, shared
@@ -34,12 +34,12 @@ def folder(tmp_path: Path) -> Path:
 
 
 @pytest.fixture
-def part(folder: Path) -> Callable[..., Part]:
-    def make(*words: str, **env: str) -> Part:
+def part(folder: Path) -> Callable[..., ComponentSpec]:
+    def make(*words: str, **env: str) -> ComponentSpec:
         component = Component("a", [sys.executable, "-P", "-m", "program", *words], "127.0.0.1:1", Probe.HTTP)
         layout = Layout(folder)
         layout.logs.mkdir(exist_ok=True)
-        return Part(part_of(component, layout, {"PYTHONPATH": str(folder), **env}))
+        return ComponentSpec(part_of(component, layout, {"PYTHONPATH": str(folder), **env}))
 
     return make
 
@@ -55,7 +55,7 @@ def server(folder: Path) -> Iterator[ForkServer]:
     instance.close()
 
 
-def test_a_forked_program_is_a_process_of_its_own(server: ForkServer, part: Callable[..., Part]) -> None:
+def test_a_forked_program_is_a_process_of_its_own(server: ForkServer, part: Callable[..., ComponentSpec]) -> None:
     wanted = part("--flag=ü", "")
     pid = server.start(wanted)
     assert command_line(pid) == wanted.argv[:-1]  # nobody can tell an empty last word from the zeros behind it
@@ -75,7 +75,7 @@ def test_a_forked_program_is_a_process_of_its_own(server: ForkServer, part: Call
 
 
 def test_new_code_or_another_environment_needs_a_new_interpreter(
-    server: ForkServer, part: Callable[..., Part], folder: Path
+    server: ForkServer, part: Callable[..., ComponentSpec], folder: Path
 ) -> None:
     assert not server.start(part(LANG="C"))
     assert server.is_ready

@@ -9,8 +9,8 @@ from ctl.local.running.supervision import part_of
 from ctl.local.state.components import components
 from ctl.local.state.layout import Layout
 from ctl.local.state.settings import Settings
-from ctl.supervisor.part import Part, end_of, reason_of
-from ctl.supervisor.rules import backoff_s, chance_s, failures_after, is_hung, slowness
+from ctl.supervisor.part import ComponentSpec, describe_exit, exit_reason
+from ctl.supervisor.rules import backoff_s, effective_wait_s, failures_after, is_hung, slowness
 
 
 def test_each_failure_in_a_row_waits_twice_as_long_up_to_five_minutes() -> None:
@@ -21,7 +21,9 @@ def test_each_failure_in_a_row_waits_twice_as_long_up_to_five_minutes() -> None:
 
 def test_proxy_and_runtime_are_restarted_within_seconds() -> None:
     layout = Layout(Path("/x"))
-    parts = [Part(part_of(component, layout, {})) for component in components(layout, Settings("a", "::1", nodes=2))]
+    parts = [
+        ComponentSpec(part_of(component, layout, {})) for component in components(layout, Settings("a", "::1", nodes=2))
+    ]
     quick = {part.name for part in parts if backoff_s(99, part.backoff_max_s) <= 3}
     assert quick == {"proxy", "cri_runtime", "cri_runtime-2"}
 
@@ -46,7 +48,7 @@ def test_ten_minutes_of_running_reset_the_failure_count() -> None:
 def test_only_time_in_which_it_could_have_answered_counts(
     elapsed_s: float, cpu_s: float, is_waiting: bool, slowness: float, chance: float
 ) -> None:
-    assert chance_s(elapsed_s, cpu_s, is_waiting, slowness) == chance
+    assert effective_wait_s(elapsed_s, cpu_s, is_waiting, slowness) == chance
 
 
 @pytest.mark.parametrize(
@@ -67,7 +69,7 @@ def test_a_component_that_could_have_answered_hangs(chance: float, has_responded
 
 def test_an_hour_on_a_machine_with_a_twentieth_of_a_processor_is_no_hang() -> None:
     """Eight components share it. All of them want to run all the time."""
-    chance = sum(chance_s(5, 5 * 0.05 / 8, True, 1) for _ in range(3600 // 5))
+    chance = sum(effective_wait_s(5, 5 * 0.05 / 8, True, 1) for _ in range(3600 // 5))
     assert not is_hung(chance, has_responded=True, hangs=0)
 
 
@@ -76,9 +78,9 @@ def test_the_supervisors_own_start_tells_how_slow_the_processor_is() -> None:
 
 
 def test_the_reason_has_the_last_line_of_a_component_that_ended_by_itself() -> None:
-    assert end_of(3) == "exited with code 3"
-    assert end_of(-signal.SIGSEGV) == "was killed by signal 11 (SIGSEGV)"
-    assert end_of(-40) == "was killed by signal 40"
-    assert reason_of("exited with code 3", 3, "no disk") == "exited with code 3; its last line: no disk"
-    assert reason_of("was killed", -signal.SIGKILL, "all is well") == "was killed"
-    assert reason_of("ended", None, "no disk") == "ended; its last line: no disk"
+    assert describe_exit(3) == "exited with code 3"
+    assert describe_exit(-signal.SIGSEGV) == "was killed by signal 11 (SIGSEGV)"
+    assert describe_exit(-40) == "was killed by signal 40"
+    assert exit_reason("exited with code 3", 3, "no disk") == "exited with code 3; its last line: no disk"
+    assert exit_reason("was killed", -signal.SIGKILL, "all is well") == "was killed"
+    assert exit_reason("ended", None, "no disk") == "ended; its last line: no disk"

@@ -2,7 +2,7 @@
 
 import pytest
 
-from ctl.local.status import ends, stopped
+from ctl.local.status import restart_cells, stopped_status
 
 
 @pytest.mark.parametrize(
@@ -24,5 +24,5 @@ from ctl.local.status import ends, stopped
 def test_a_component_that_ended_says_how_and_whether_it_comes_back(
     past: dict[str, object], status: str, expected: tuple[str, str]
 ) -> None:
-    assert stopped(past) == status
-    assert ends(past, now=1_000.0) == expected
+    assert stopped_status(past) == status
+    assert restart_cells(past, now=1_000.0) == expected

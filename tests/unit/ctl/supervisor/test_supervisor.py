@@ -21,7 +21,7 @@ from ctl.local.state.layout import Layout
 from ctl.local.state.settings import Settings, read_settings
 from ctl.supervisor import children
 from ctl.supervisor.loop import Child, Supervisor
-from ctl.supervisor.part import Part
+from ctl.supervisor.part import ComponentSpec
 
 
 @pytest.fixture
@@ -45,15 +45,15 @@ def until(look: Callable[[], Any], what: str, deadline_s: float = 30) -> Any:
 
 def start(layout: Layout, component: Component, settings: Settings = SETTINGS) -> processes.Process:
     """As ``ctl up`` does."""
-    running = supervision.launch_patiently(component, layout)
-    supervision.keep(layout, settings, [component])
+    running = supervision.launch_when_ready(component, layout)
+    supervision.supervise(layout, settings, [component])
     running.release()
     return running.process
 
 
 def successor(layout: Layout, component: Component, of: processes.Process) -> processes.Process:
     def look() -> processes.Process | None:
-        process = processes.recorded(layout.pid_file(component.name))
+        process = processes.read_pid_file(layout.pid_file(component.name))
         return process if process != of else None
 
     return until(look, f"{component.name} runs again")
@@ -120,7 +120,7 @@ def test_the_supervisor_restarts_nothing_when_restarts_are_off(layout: Layout) -
 
 
 async def test_the_client_that_starts_a_component_hears_how_it_ends_and_nobody_restarts_it(layout: Layout) -> None:
-    running = supervision.launch_patiently(sleeper("bad", "raise SystemExit(7)"), layout)
+    running = supervision.launch_when_ready(sleeper("bad", "raise SystemExit(7)"), layout)
     assert await running.ended() == "exited with code 7"
     assert supervision.history(layout)["bad"]["starts_in_s"] is None
     running.release()
@@ -133,12 +133,12 @@ def test_a_killed_supervisors_successor_adopts_what_runs_with_its_environment(
     monkeypatch.setenv("HTTPS_PROXY", "http://proxy.test")
     first = start(layout, one)
     monkeypatch.delenv("HTTPS_PROXY")
-    old = processes.recorded(layout.pid_file(supervision.NAME))
+    old = processes.read_pid_file(layout.pid_file(supervision.NAME))
     assert old is not None
     kill(old)
     assert first.alive()
     assert supervision.ensure(layout)
-    supervision.keep(layout, SETTINGS, [one])
+    supervision.supervise(layout, SETTINGS, [one])
     assert processes.find(one, layout) == first
     kill(first)
     second = successor(layout, one, first)
@@ -162,12 +162,12 @@ def test_systemd_starts_the_cluster_only_if_ctl_did_not_start_the_supervisor(
 def test_a_component_waits_for_what_it_needs(layout: Layout) -> None:
     base = server("base", free_port())
     top = replace(sleeper("top"), needs=["base"])
-    supervision.launch_patiently(base, layout).release()
+    supervision.launch_when_ready(base, layout).release()
     until(lambda: supervision.launch(base, layout).process.alive(), "it runs")
     first = supervision.launch(top, layout)
     first.release()
-    supervision.keep(layout, SETTINGS, [base, top])
-    process = processes.recorded(layout.pid_file("base"))
+    supervision.supervise(layout, SETTINGS, [base, top])
+    process = processes.read_pid_file(layout.pid_file("base"))
     assert process is not None
     kill(process)
     kill(first.process)
@@ -221,7 +221,7 @@ def test_a_hung_component_that_ends_before_it_is_killed_does_no_harm(
     monkeypatch.setattr("ctl.supervisor.rules.STARTUP_TIMEOUT_S", 0)
     loop = Supervisor(str(tmp_path), str(tmp_path / "log"))
     ended = subprocess.Popen(["sleep", "60"])
-    child = Child(Part(supervision.part_of(sleeper("a"), Layout(tmp_path), {})))
+    child = Child(ComponentSpec(supervision.part_of(sleeper("a"), Layout(tmp_path), {})))
     child.pid, child.pidfd, child.is_kept = ended.pid, os.pidfd_open(ended.pid), True
     loop.children = {"a": child}
     loop.send_probes(time.monotonic())
@@ -246,7 +246,7 @@ def test_a_component_that_waits_for_the_machine_or_for_another_one_is_left_alone
         for name, script in programs.items():
             started[name] = subprocess.Popen([sys.executable, "-c", script], stdin=subprocess.PIPE)
             component = replace(sleeper(name), needs=needs.get(name, []))
-            child = loop.children[name] = Child(Part(supervision.part_of(component, Layout(tmp_path), {})))
+            child = loop.children[name] = Child(ComponentSpec(supervision.part_of(component, Layout(tmp_path), {})))
             child.pid, child.pidfd, child.is_kept = started[name].pid, os.pidfd_open(started[name].pid), True
         until(lambda: children.activity(started["busy"].pid)[0] > 0.3, "it has run a while")
         until(lambda: not children.activity(started["idle"].pid)[1], "it sleeps")
@@ -302,7 +302,7 @@ def test_the_logs_of_components_are_rotated(layout: Layout) -> None:
 
 def test_it_is_small(layout: Layout) -> None:
     until(lambda: supervision._connect(layout), "it answers").close()
-    process = processes.recorded(layout.pid_file(supervision.NAME))
+    process = processes.read_pid_file(layout.pid_file(supervision.NAME))
     assert process is not None
     assert process.memory_bytes() < 12 << 20
     maps = Path(f"/proc/{process.pid}/maps").read_text()

@@ -33,19 +33,19 @@ def names(members: list[Component]) -> list[str]:
 def test_flags_of_another_version_make_all_that_runs_outdated(layout: Layout) -> None:
     run(layout, "apiserver", "kubelet", without="--shared-machine")
     wanted = components(layout, SETTINGS)
-    assert names(upgrade.outdated(layout, wanted)) == ["apiserver", "kubelet"]
+    assert names(upgrade.find_outdated(layout, wanted)) == ["apiserver", "kubelet"]
     assert {"apiserver", "kubelet"}.isdisjoint(names(missing(layout, wanted)))  # 'ctl down' can use them
 
 
 def test_a_component_that_this_version_has_started_is_not_outdated(layout: Layout) -> None:
     run(layout, "apiserver", "kubelet")
-    assert upgrade.outdated(layout, components(layout, SETTINGS)) == []
+    assert upgrade.find_outdated(layout, components(layout, SETTINGS)) == []
 
 
 def test_other_settings_are_still_refused_while_another_version_runs(layout: Layout) -> None:
     run(layout, "apiserver", "kubelet", without="--shared-machine")
     wanted = components(layout, replace(SETTINGS, rest=True))
-    assert names(upgrade.outdated(layout, wanted)) == ["kubelet"]
+    assert names(upgrade.find_outdated(layout, wanted)) == ["kubelet"]
     with pytest.raises(LabError, match=r"apiserver runs with other settings \(--rest-listen=\S+ would change\)"):
         missing(layout, wanted)
 
@@ -57,12 +57,12 @@ async def test_components_are_replaced_one_by_one_and_the_supervisor_keeps_the_n
     new = [replace(each, argv=[*each.argv, "--new"]) for each in old]
     monkeypatch.setattr(upgrade, "components", lambda *_: new)
     supervision.ensure(layout)
-    before = [supervision.launch_patiently(each, layout) for each in old]
-    supervision.keep(layout, SETTINGS, old)
+    before = [supervision.launch_when_ready(each, layout) for each in old]
+    supervision.supervise(layout, SETTINGS, old)
     for each in before:
         each.release()
     said: list[str] = []
-    await upgrade.renew(layout, SETTINGS, new, said.append)
+    await upgrade.restart_components(layout, SETTINGS, new, said.append)
     assert [line.split()[0] for line in said] == ["first", "second"]
     for was, component in zip(before, new, strict=True):
         process = processes.find(component, layout)
@@ -78,9 +78,9 @@ async def test_a_component_whose_new_version_fails_runs_as_before(
     bad = replace(good, argv=[sys.executable, "-c", "raise SystemExit(3)", "--new"])
     monkeypatch.setattr(upgrade, "components", lambda *_: [bad])
     supervision.ensure(layout)
-    supervision.launch_patiently(good, layout).release()
+    supervision.launch_when_ready(good, layout).release()
     with pytest.raises(ExceptionGroup, match="unhandled errors"):
-        await upgrade.renew(layout, SETTINGS, [bad], lambda line: None)
+        await upgrade.restart_components(layout, SETTINGS, [bad], lambda line: None)
     process = processes.find(good, layout)
     assert process is not None and processes.command_line(process.pid) == list(good.argv)
     kill(process)
@@ -96,9 +96,9 @@ def test_components_are_superseded_by_code_that_is_newer_or_elsewhere(
     monkeypatch.delenv("PYTHONPATH", raising=False)
     for each in wanted[2:4]:
         processes.start(replace(each, argv=[sys.executable, "-c", SLEEP, *each.argv[1:]]), layout)
-    assert upgrade.superseded(layout, wanted) == []
+    assert upgrade.find_superseded(layout, wanted) == []
     monkeypatch.setenv("PYTHONPATH", "/elsewhere")
-    assert upgrade.superseded(layout, wanted) == wanted[2:4]
+    assert upgrade.find_superseded(layout, wanted) == wanted[2:4]
     monkeypatch.delenv("PYTHONPATH")
     monkeypatch.setattr(upgrade, "_changed_at", lambda: time.time() + 1)
-    assert upgrade.superseded(layout, wanted) == wanted[2:4]
+    assert upgrade.find_superseded(layout, wanted) == wanted[2:4]

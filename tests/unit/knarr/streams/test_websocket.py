@@ -6,8 +6,8 @@ from collections.abc import AsyncIterator
 import pytest
 from aiohttp import WSMsgType, web
 
-from knarr.streams.websocket.connection import Broken
-from knarr.streams.websocket.opening import Refused, connect
+from knarr.streams.websocket.connection import ConnectionBroken
+from knarr.streams.websocket.opening import UpgradeRefused, connect
 
 ENDED = web.AppKey("ended", asyncio.Future[int])
 SIZES = (0, 1, 125, 126, 65_535, 65_536, 300_000)
@@ -57,7 +57,7 @@ async def test_the_server_hears_that_we_leave(server: tuple[str, "asyncio.Future
 
 
 async def test_a_refusal_has_its_status(server: tuple[str, "asyncio.Future[int]"]) -> None:
-    with pytest.raises(Refused, match="404 Not Found"):
+    with pytest.raises(UpgradeRefused, match="404 Not Found"):
         async with connect(f"{server[0]}/nosuch", ("x",)):
             pass
 
@@ -68,9 +68,9 @@ async def test_a_server_that_is_not_there_or_goes_away() -> None:
 
     async with await asyncio.start_server(cut, "127.0.0.1", 0) as gone:
         address = f"http://127.0.0.1:{gone.sockets[0].getsockname()[1]}"
-        with pytest.raises(Broken, match="incomplete handshake response"):
+        with pytest.raises(ConnectionBroken, match="incomplete handshake response"):
             async with connect(address, ("x",)):
                 pass
-    with pytest.raises(Broken, match="Connection refused"):
+    with pytest.raises(ConnectionBroken, match="Connection refused"):
         async with connect(address, ("x",)):
             pass

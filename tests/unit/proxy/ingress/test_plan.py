@@ -7,7 +7,7 @@ import pytest
 from control.api.codec import from_json
 from control.api.ingress import CONTROLLER
 from proxy.ingress.ingresses import add_ingresses
-from proxy.ingress.messages import Refusal, Request, header
+from proxy.ingress.messages import LocalResponse, Request, header
 from proxy.ingress.plan import Planner
 from proxy.ingress.routes import Router
 from proxy.ingress.state import Listener
@@ -28,7 +28,7 @@ def outcome(planned: Any, host: str, path: str, port: int = 80) -> str:
     destination = route.pick()
     for filter_ in destination.filters:
         request = filter_.request(request, Listener(""))
-        if isinstance(request, Refusal):
+        if isinstance(request, LocalResponse):
             return f"{request.status} {request.headers[0][1].decode()}"
     return f"{destination.target.removeprefix('default/')} {request.target.decode()}"
 

@@ -9,7 +9,7 @@ from claims import free_port
 from routing import http_plan
 
 from proxy.ingress.workers import Workers
-from proxy.workers import Processors
+from proxy.workers import CpuMonitor
 
 
 async def backend_of(port: int) -> bytes:
@@ -32,7 +32,7 @@ async def listeners(port: int, count: int) -> None:
 
 async def test_further_processes_start_under_load_and_end_when_idle(monkeypatch: pytest.MonkeyPatch) -> None:
     idle = 0.1
-    monkeypatch.setattr(Processors, "idle", lambda _: idle)
+    monkeypatch.setattr(CpuMonitor, "idle", lambda _: idle)
     port, woken = free_port(), asyncio.Event()
     plan = http_plan(port, [])
     target = plan["targets"]["web"]

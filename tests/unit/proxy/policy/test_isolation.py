@@ -146,7 +146,7 @@ def test_the_blocked_clients_are_those_of_the_reference_model(found):
     for target in PODS:
         address = target["status"]["podIP"]
         for protocol, number in [*(("TCP", port) for port in PORTS), ("UDP", 53)]:
-            shut = isolation.shut_out(ranges.number(address), protocol, number)
+            shut = isolation.denied_clients(ranges.number(address), protocol, number)
             for client in [*by_address, *OUTSIDE]:
                 sender = by_address.get(client)
                 open_ = allows(found, "Ingress", "from", target, client, sender, target, protocol, number) and allows(
@@ -173,7 +173,7 @@ def test_an_isolated_pod_reaches_its_own_additional_node_but_no_other():
     isolation = isolate([from_json(deny)], [pod], map(from_json, NAMESPACES), map(from_json, nodes))
 
     def is_open(client, server):
-        return not ranges.contains(isolation.shut_out(ranges.number(server), "TCP", 80), ranges.number(client))
+        return not ranges.contains(isolation.denied_clients(ranges.number(server), "TCP", 80), ranges.number(client))
 
     assert [is_open("10.244.0.2", each) for each in ("10.244.0.254", "10.244.1.254", "10.244.0.3")] == [1, 0, 0]
     assert [is_open(each, "10.244.0.2") for each in ("10.244.0.254", "10.244.0.1", "10.244.0.3")] == [1, 1, 0]
@@ -202,5 +202,5 @@ def test_nodes_are_allowed_and_host_network_or_finished_pods_are_ignored():
     over.status.phase, of_host.spec.hostNetwork, of_host.status.podIP = "Succeeded", True, "192.0.2.1"
     isolation = isolate([deny], [web, over, of_host], map(from_json, NAMESPACES), [node], ranges.network("127.0.0.0/8"))
     assert set(isolation.ingress) == {ranges.number("10.244.0.2")}
-    shut = isolation.shut_out(ranges.number("10.244.0.2"), "TCP", 80)
+    shut = isolation.denied_clients(ranges.number("10.244.0.2"), "TCP", 80)
     assert [ranges.contains(shut, ranges.number(each)) for each in ("192.0.2.1", "127.0.0.1", "192.0.2.7")] == [0, 0, 1]

@@ -169,7 +169,7 @@ class Cluster:
         self.nodes[int(id)].propose([command.encode() for command in commands])
 
     def do_tell(self, id: str, index: str) -> None:
-        self.nodes[int(id)].tell_commit(int(index))
+        self.nodes[int(id)].announce_commit(int(index))
 
     def do_read(self, id: str, context: str) -> list[str]:
         index = self.nodes[int(id)].read_index(int(context))

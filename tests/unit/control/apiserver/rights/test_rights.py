@@ -100,7 +100,7 @@ class Cluster:
         """The object that a row describes."""
         match [*filter(None, re.split(r"[(,)]", text))] if re.fullmatch(r"[A-Z]+\(.*\)", text) else text:
             case ["CSR", user]:
-                node, key = user.rpartition(":")[2], nodecertificates.make_key()
+                node, key = user.rpartition(":")[2], nodecertificates.generate_key()
                 spec = nodecertificates.request_for(node, nodecertificates.CLIENT, key).spec
                 request = base64.b64encode(spec.request).decode()
                 wish = {"request": request, "signerName": spec.signerName, "usages": [*spec.usages]}

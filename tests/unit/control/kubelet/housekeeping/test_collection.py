@@ -2,12 +2,12 @@
 
 from control.kubelet.housekeeping.collection import (
     Record,
-    Stored,
+    StoredImage,
     candidates,
-    free_wanted,
-    look,
     outdated,
     shortage_message,
+    target_free_bytes,
+    update_records,
 )
 from control.kubelet.housekeeping.pressure import Level
 from control.kubelet.housekeeping.settings import ImagePolicy
@@ -16,27 +16,29 @@ POLICY = ImagePolicy()
 
 
 def test_the_longest_unused_goes_first_and_used_young_and_pinned_ones_stay() -> None:
-    images = [Stored(name) for name in ("recent", "old", "never", "used", "young")] + [Stored("mine", pinned=True)]
+    images = [StoredImage(name) for name in ("recent", "old", "never", "used", "young")] + [
+        StoredImage("mine", pinned=True)
+    ]
     records = {
         "recent": Record(0, 900), "old": Record(0, 100), "never": Record(50), "used": Record(0), "mine": Record(0),
     }  # fmt: skip
-    records = look(records, images, {"used"}, 1000)
+    records = update_records(records, images, {"used"}, 1000)
     assert [image.id for image in candidates(records, images, {"used"}, POLICY, 1000)] == ["never", "old", "recent"]
     assert records["used"].last_used == records["young"].first_seen == 1000
-    assert set(look(records, images[:1], (), 1010)) == {"recent"}
+    assert set(update_records(records, images[:1], (), 1010)) == {"recent"}
 
 
 def test_a_collection_begins_at_the_high_mark_and_ends_at_the_low_one() -> None:
-    assert free_wanted(POLICY, Level(16, 100)) == 0
-    assert free_wanted(POLICY, Level(15, 100)) == 20
-    assert free_wanted(ImagePolicy(high_percent=100), Level(0, 100)) == 0
+    assert target_free_bytes(POLICY, Level(16, 100)) == 0
+    assert target_free_bytes(POLICY, Level(15, 100)) == 20
+    assert target_free_bytes(ImagePolicy(high_percent=100), Level(0, 100)) == 0
 
 
 def test_a_maximum_age_counts_once_the_kubelet_is_that_old() -> None:
-    policy, images = ImagePolicy(age_max_s=100), [Stored("a"), Stored("b")]
+    policy, images = ImagePolicy(age_max_s=100), [StoredImage("a"), StoredImage("b")]
     records = {"a": Record(0, 850), "b": Record(0, 950)}
     assert outdated(records, images, policy, 1000, began=950) == []
-    assert outdated(records, images, policy, 1000, began=800) == [Stored("a")]
+    assert outdated(records, images, policy, 1000, began=800) == [StoredImage("a")]
     assert outdated(records, images, POLICY, 1000, began=0) == []
 
 

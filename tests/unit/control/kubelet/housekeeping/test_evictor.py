@@ -7,8 +7,8 @@ from typing import Any
 import grpc
 import pytest
 
-from control.kubelet.cri.runtime import RuntimeFailed
-from control.kubelet.housekeeping.collector import Collector
+from control.kubelet.cri.runtime import RuntimeCallError
+from control.kubelet.housekeeping.collector import ImageCollector
 from control.kubelet.housekeeping.evictor import Evictor
 from control.kubelet.housekeeping.pressure import Level
 from control.kubelet.housekeeping.settings import EvictionPolicy, ImagePolicy
@@ -67,7 +67,7 @@ async def test_a_pod_above_its_limit_that_ends_while_it_is_measured_is_not_evict
     def succeed() -> None:
         workers["ends"].subject.pod.status.phase = "Succeeded"  # type: ignore[union-attr]
 
-    await evictor(workers, succeed).look_at_limits()
+    await evictor(workers, succeed).check_limits()
     assert [uid for uid, worker in workers.items() if worker._eviction is not None] == ["stays"]
 
 
@@ -80,11 +80,11 @@ async def test_an_image_that_cannot_be_removed_holds_up_no_other() -> None:
         if name == "ListContainers":
             return cri.ListContainersResponse()
         if request.image.image == "broken":
-            raise RuntimeFailed(name, grpc.StatusCode.UNKNOWN, "input/output error")
+            raise RuntimeCallError(name, grpc.StatusCode.UNKNOWN, "input/output error")
         removed.append(request.image.image)
         return cri.RemoveImageResponse()
 
     runtime: Any = SimpleNamespace(call=call)
     none: Any = None
-    await Collector(runtime, none, ImagePolicy(age_min_s=0), lambda *_: None).remove_unused()
+    await ImageCollector(runtime, none, ImagePolicy(age_min_s=0), lambda *_: None).remove_unused()
     assert removed == ["good"]

@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 from typing import Any
 
-from control.kubelet.housekeeping.pressure import Judgement, Level, State, judge
+from control.kubelet.housekeeping.pressure import Evaluation, Level, State, evaluate
 from control.kubelet.housekeeping.settings import EvictionPolicy, settings_of
 
 GI = 1 << 30
@@ -17,45 +17,45 @@ def memory(left: float) -> Mapping[str, Level]:
     return {"memory.available": Level(int(left * GI), 8 * GI)}
 
 
-def signals(judgement: Judgement) -> list[str]:
+def signals(judgement: Evaluation) -> list[str]:
     return [threshold.signal for threshold in judgement.due]
 
 
 def test_a_hard_threshold_acts_at_once_and_its_condition_outlasts_it() -> None:
     rules = policy(evictionHard={"memory.available": "1Gi"})
-    fine = judge(rules, memory(2), State(), 0)
+    fine = evaluate(rules, memory(2), State(), 0)
     assert (fine.conditions, fine.due) == (frozenset(), ())
-    short = judge(rules, memory(0.5), fine.state, 10)
+    short = evaluate(rules, memory(0.5), fine.state, 10)
     assert (short.conditions, signals(short)) == ({"MemoryPressure"}, ["memory.available"])
-    better = judge(rules, memory(2), short.state, 20)
+    better = evaluate(rules, memory(2), short.state, 20)
     assert (better.conditions, better.due) == ({"MemoryPressure"}, ())
-    assert judge(rules, memory(2), better.state, 309).conditions == {"MemoryPressure"}
-    assert not judge(rules, memory(2), better.state, 310).conditions
+    assert evaluate(rules, memory(2), better.state, 309).conditions == {"MemoryPressure"}
+    assert not evaluate(rules, memory(2), better.state, 310).conditions
 
 
 def test_a_soft_threshold_raises_the_condition_first_and_acts_after_its_grace_period() -> None:
     rules = policy(
         evictionHard={}, evictionSoft={"memory.available": "1Gi"}, evictionSoftGracePeriod={"memory.available": "30s"}
     )
-    first = judge(rules, memory(0.5), State(), 0)
+    first = evaluate(rules, memory(0.5), State(), 0)
     assert (first.conditions, first.due) == ({"MemoryPressure"}, ())
-    assert signals(judge(rules, memory(0.5), first.state, 30)) == ["memory.available"]
-    between = judge(rules, memory(2), first.state, 20)
-    assert not judge(rules, memory(0.5), between.state, 30).due  # the period begins anew
+    assert signals(evaluate(rules, memory(0.5), first.state, 30)) == ["memory.available"]
+    between = evaluate(rules, memory(2), first.state, 20)
+    assert not evaluate(rules, memory(0.5), between.state, 30).due  # the period begins anew
 
 
 def test_a_threshold_stays_met_until_the_minimum_reclaim_is_free_too() -> None:
     rules = policy(evictionHard={"memory.available": "1Gi"}, evictionMinimumReclaim={"memory.available": "500Mi"})
-    short = judge(rules, memory(0.5), State(), 0)
-    almost = judge(rules, memory(1.2), short.state, 10)
+    short = evaluate(rules, memory(0.5), State(), 0)
+    almost = evaluate(rules, memory(1.2), short.state, 10)
     assert signals(almost) == ["memory.available"]
-    assert not judge(rules, memory(1.6), almost.state, 20).due
-    assert not judge(rules, memory(1.2), State(), 0).due
+    assert not evaluate(rules, memory(1.6), almost.state, 20).due
+    assert not evaluate(rules, memory(1.2), State(), 0).due
 
 
 def test_memory_comes_before_disks_and_what_is_not_measured_is_never_met() -> None:
     rules = policy()
     disk = {"imagefs.available": Level(1, 100), "nodefs.inodesFree": Level(1, 100)}
-    judgement = judge(rules, {**disk, **memory(0)}, State(), 0)
+    judgement = evaluate(rules, {**disk, **memory(0)}, State(), 0)
     assert signals(judgement) == ["memory.available", "nodefs.inodesFree", "imagefs.available"]
     assert judgement.conditions == {"MemoryPressure", "DiskPressure"}

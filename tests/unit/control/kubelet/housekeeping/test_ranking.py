@@ -4,7 +4,14 @@ from typing import Any
 
 from control.api.codec import from_json
 from control.kubelet.housekeeping.pressure import Level
-from control.kubelet.housekeeping.ranking import Disks, eviction_message, excess, limits_storage, rank, refusal
+from control.kubelet.housekeeping.ranking import (
+    Disks,
+    eviction_message,
+    exceeded_limit,
+    limits_storage,
+    pressure_rejection,
+    rank,
+)
 from control.kubelet.housekeeping.thresholds import Threshold, parse_thresholds
 from control.kubelet.housekeeping.usage import ContainerUsage, PodUsage, Space
 from protos.k8s import core_v1_pb2 as core
@@ -83,7 +90,7 @@ def test_messages() -> None:
 def test_memory_is_no_local_storage() -> None:
     usage = PodUsage({"main": ContainerUsage()}, {"scratch": Space(2 * MI)})
     excesses = {
-        medium: excess(
+        medium: exceeded_limit(
             pod(
                 "a", volumes=[{"name": "scratch", "emptyDir": {"medium": medium}}], limits={"ephemeral-storage": "1Mi"}
             ),
@@ -97,10 +104,15 @@ def test_memory_is_no_local_storage() -> None:
 def test_limits_of_local_storage() -> None:
     scratch = {"name": "scratch", "emptyDir": {"sizeLimit": "1Mi"}}
     full = PodUsage({"main": ContainerUsage(layer=Space(2 * MI), logs=Space(MI))}, {"scratch": Space(2 * MI)})
-    assert excess(pod("a", volumes=[scratch]), full) == 'Usage of EmptyDir volume "scratch" exceeds the limit "1Mi". '
+    assert (
+        exceeded_limit(pod("a", volumes=[scratch]), full)
+        == 'Usage of EmptyDir volume "scratch" exceeds the limit "1Mi". '
+    )
     limited = pod("a", limits={"ephemeral-storage": "4Mi"})
-    assert excess(limited, full) == "Pod ephemeral local storage usage exceeds the total limit of containers 4Mi. "
-    assert not excess(pod("a", limits={"ephemeral-storage": "5Mi"}), full)
+    assert (
+        exceeded_limit(limited, full) == "Pod ephemeral local storage usage exceeds the total limit of containers 4Mi. "
+    )
+    assert not exceeded_limit(pod("a", limits={"ephemeral-storage": "5Mi"}), full)
     assert limits_storage(limited)
     assert not limits_storage(pod("a", volumes=[{"name": "scratch", "emptyDir": {}}], limits={"memory": "1Gi"}))
 
@@ -108,10 +120,10 @@ def test_limits_of_local_storage() -> None:
 def test_a_node_under_pressure_refuses_pods_without_a_toleration() -> None:
     asking, modest = pod("a", requests={"cpu": "1"}), pod("b")
     only_memory, disk = frozenset({"MemoryPressure"}), frozenset({"DiskPressure"})
-    assert refusal(modest, only_memory) == "The node had condition: [MemoryPressure]. "
-    assert not refusal(asking, only_memory)
-    assert refusal(asking, disk) == "The node had condition: [DiskPressure]. "
-    assert not refusal(pod("c", 2_000_000_000), disk | only_memory)
+    assert pressure_rejection(modest, only_memory) == "The node had condition: [MemoryPressure]. "
+    assert not pressure_rejection(asking, only_memory)
+    assert pressure_rejection(asking, disk) == "The node had condition: [DiskPressure]. "
+    assert not pressure_rejection(pod("c", 2_000_000_000), disk | only_memory)
     modest.spec.tolerations.add(key="node.kubernetes.io/memory-pressure", operator="Exists")
-    assert not refusal(modest, only_memory)
-    assert not refusal(modest, frozenset())
+    assert not pressure_rejection(modest, only_memory)
+    assert not pressure_rejection(modest, frozenset())

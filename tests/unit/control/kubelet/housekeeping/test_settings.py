@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from control.kubelet.housekeeping.collection import free_wanted
+from control.kubelet.housekeeping.collection import target_free_bytes
 from control.kubelet.housekeeping.pressure import Level
 from control.kubelet.housekeeping.settings import (
     add_housekeeping_flags,
@@ -62,11 +62,11 @@ def test_on_a_shared_machine_a_large_disk_may_be_fuller() -> None:
     assert least["nodefs.available"].of(1000 << 30) == least["imagefs.available"].of(1000 << 30) == 1 << 30
     assert least["nodefs.available"].of(5 << 30) == 1 << 29
     nearly_full = Level(20 << 30, 1000 << 30)
-    assert not free_wanted(settings.images, nearly_full)
-    assert free_wanted(settings.images, Level(9 << 30, 1000 << 30)) == 20 << 30
+    assert not target_free_bytes(settings.images, nearly_full)
+    assert target_free_bytes(settings.images, Level(9 << 30, 1000 << 30)) == 20 << 30
     chosen = read("--shared-machine", "--eviction-hard=nodefs.available<10%", "--image-gc-high-threshold=85")
     assert chosen.eviction.thresholds[0].amount.of(1000 << 30) == 100 << 30
-    assert free_wanted(chosen.images, nearly_full) == 200 << 30
+    assert target_free_bytes(chosen.images, nearly_full) == 200 << 30
 
 
 def test_thresholds_as_flags() -> None:
